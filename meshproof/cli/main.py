@@ -109,9 +109,9 @@ class LazyGroup(click.Group):
             identifier = name.replace("-", "_")
             module = next((module for module, names in SHARED_MODULES.items() if name in names), identifier)
             command = getattr(import_module(f"meshproof.cli.commands.{module}"), identifier)
-            for each in command.commands.values() if isinstance(command, click.Group) else [command]:
-                if _SUITE not in each.params:
-                    each.params += [_SUITE, _LOG_LEVEL]
+            for leaf in command.commands.values() if isinstance(command, click.Group) else [command]:
+                if _SUITE not in leaf.params:
+                    leaf.params += [_SUITE, _LOG_LEVEL]
             if _LOG_LEVEL not in command.params:  # a group
                 command.params.append(_LOG_LEVEL)
         return name, command, remaining
@@ -176,5 +176,5 @@ def _report_crash(error: Exception) -> None:
 
 
 def _own_arguments(arguments: list[str]) -> list[str]:
-    """Omit what follows `watch`: the user's command can hold credentials in any form, and `--` is optional."""
+    """Return the arguments up to `watch`. The user's command after it can hold credentials, and `--` is optional."""
     return arguments[: arguments.index("watch") + 1] if "watch" in arguments else arguments

@@ -140,7 +140,7 @@ def pod_event(before: KubeObject | None, after: KubeObject | None) -> Event | No
 
 
 def node_event(before: KubeObject | None, after: KubeObject | None) -> Event | None:
-    """Like `pod_event`, for a node."""
+    """Return the change that begins with an update of a node, if any. None stands for a node that does not exist."""
     if after is None:
         return Event.DELETED
     if before is None:
@@ -196,9 +196,9 @@ def resumes_crash_loop(before: KubeObject | None, after: KubeObject | None, now:
         return True
     # The status keeps the last crash for good, so a readiness probe may recover long after it.
     running = (
-        (each.get("state") or {}).get("running") or {} for each in after["status"].get("containerStatuses") or ()
+        (status.get("state") or {}).get("running") or {} for status in after["status"].get("containerStatuses") or ()
     )
-    starts = (datetime.fromisoformat(each["startedAt"]) for each in running if each.get("startedAt"))
+    starts = (datetime.fromisoformat(state["startedAt"]) for state in running if state.get("startedAt"))
     return not is_ready(before) and any(now - start < PROGRESS_DEADLINE for start in starts)
 
 

@@ -11,10 +11,10 @@ from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime.clusters import Clusters
 
 MAX_AGE = timedelta(seconds=3)
-"""Checks that fail together share one reading."""
+"""How long a reading of the policies is reused, so that checks that fail together share one."""
 
 RETRY_DELAY = timedelta(minutes=1)
-"""After an incomplete reading: an API server that is down must not delay every further check."""
+"""The wait after an incomplete reading of the policies, so that a down API server does not delay every check."""
 
 
 class ProbeDenial:
@@ -42,6 +42,6 @@ class ProbeDenial:
 def describe_denial(traffic: ProbeTraffic, regions: Iterable[str]) -> str:
     """Return the first policy that denies the probes in one of the regions, and the remedy; or ""."""
     for region in regions:
-        if fatal := [each for each in traffic.obstacles(region) if each.fatal]:
+        if fatal := [obstacle for obstacle in traffic.obstacles(region) if obstacle.fatal]:
             return f"{region}: {fatal[0].problem}; `meshproof doctor` gives the remedy"
     return ""

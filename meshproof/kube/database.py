@@ -10,7 +10,7 @@ from meshproof.model.plan import DatabasePlan
 
 STATEFUL_SET = "StatefulSet"
 STATELESS_CONTROLLERS = ("Job", "ReplicaSet", "DaemonSet")
-"""Init jobs and clients often have the database's labels."""
+"""The controllers whose pods are no database nodes. Init jobs and clients often have the database's labels."""
 
 
 def list_database_pods(cluster: Cluster, database: DatabasePlan) -> list[KubeObject]:
@@ -23,7 +23,9 @@ def list_stateful_sets(cluster: Cluster, database: DatabasePlan) -> list[KubeObj
     """Return the StatefulSets that refer to the headless Service, by `serviceName` or name. Raises ApiError."""
     service = database.service_in(cluster.region)
     items = cluster.items(f"/apis/apps/v1/namespaces/{database.namespace(cluster.region)}/statefulsets")
-    return [each for each in items if service in (each["metadata"]["name"], each["spec"].get("serviceName"))]
+    return [
+        workload for workload in items if service in (workload["metadata"]["name"], workload["spec"].get("serviceName"))
+    ]
 
 
 def select_database_pods(cluster: Cluster, database: DatabasePlan, pods: list[KubeObject]) -> list[KubeObject]:

@@ -96,11 +96,11 @@ def _project(value: Any, fields: Mapping[str, Any] | None) -> Any:
     if fields is None or value is None:
         return value
     if isinstance(value, list):
-        return [_project(item, fields) for item in value]
+        return [_project(member, fields) for member in value]
     return {key: _project(value[key], inner) for key, inner in fields.items() if key in value}
 
 
 @lru_cache(maxsize=1024)
 def _shared(text: str) -> Any:
-    """Return one object for equal values: the replicas of a workload differ in little but name and address."""
+    """Parse JSON to one shared object per text: the replicas of a workload differ in little but name and address."""
     return json.loads(text)

@@ -17,7 +17,7 @@ NO_SIDECAR_LABELS = {
 NO_SIDECAR_ANNOTATIONS = {"linkerd.io/inject": "disabled", "consul.hashicorp.com/connect-inject": "false"}
 
 PROBE_RESOURCES = {"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "256Mi"}}
-"""Without `probes.resources`. There is no CPU limit: throttling would be measured as network latency."""
+"""The default of `probes.resources`. It has no CPU limit: throttling would be measured as network latency."""
 
 # Cluster Autoscaler keeps the node of a pod whose kind of controller it does not know.
 SAFE_TO_EVICT = {"cluster-autoscaler.kubernetes.io/safe-to-evict": "true"}
@@ -63,7 +63,7 @@ def with_settings(pod: KubeObject, settings: PodSettings) -> KubeObject:
     metadata["labels"] = dict(settings.labels) | NO_SIDECAR_LABELS | metadata.get("labels", {})
     metadata["annotations"] = NO_SIDECAR_ANNOTATIONS | SAFE_TO_EVICT | metadata.get("annotations", {})
     if settings.pull_secrets:
-        names = [*(each["name"] for each in spec.get("imagePullSecrets", ())), *settings.pull_secrets]
+        names = [*(secret["name"] for secret in spec.get("imagePullSecrets", ())), *settings.pull_secrets]
         spec["imagePullSecrets"] = [{"name": name} for name in dict.fromkeys(names)]
     if settings.priority_class:
         spec["priorityClassName"] = settings.priority_class

@@ -61,7 +61,7 @@ def has_ephemeral_store(pod: KubeObject, database: DatabasePlan) -> bool:
 
 
 def _mounts_only_ephemeral_storage(pod: KubeObject, database: DatabasePlan) -> bool:
-    """Wherever a wrapper script puts the stores, they are then lost with the pod."""
+    """Return whether all writable mounts of the database container, and so its stores, are lost with the pod."""
     volumes = {volume["name"]: volume for volume in pod["spec"].get("volumes") or ()}
     mounts = database_container(pod["spec"], database).get("volumeMounts") or ()
     mounted = [volumes.get(mount["name"], {}) for mount in mounts]
@@ -75,7 +75,7 @@ def _locate_stores(pod: KubeObject, database: DatabasePlan) -> Iterator[tuple[st
     volumes = {volume["name"]: volume for volume in pod["spec"].get("volumes") or ()}
     mounts = {normpath(mount["mountPath"]): mount for mount in container.get("volumeMounts") or ()}
     for path in _paths(pod, container, database):
-        directory = max((each for each in mounts if f"{path}/".startswith(f"{each}/")), key=len, default="")
+        directory = max((mount for mount in mounts if f"{path}/".startswith(f"{mount}/")), key=len, default="")
         if not directory:
             yield path, {}
         elif mounts[directory].get("subPathExpr"):
@@ -117,7 +117,7 @@ def _require_pinned_host_path(pod: KubeObject, node: KubeObject, path: str, volu
 def _require_claim(cluster: Cluster, pod: KubeObject, node: KubeObject, volume: KubeObject) -> str:
     name = volume["persistentVolumeClaim"]["claimName"]
     claims = cluster.items(f"/api/v1/namespaces/{pod['metadata']['namespace']}/persistentvolumeclaims")
-    claim = {each["metadata"]["name"]: each for each in claims}[name]
+    claim = {claim["metadata"]["name"]: claim for claim in claims}[name]
     _require_bound(f"PersistentVolumeClaim {name}", claim)
     volume_name = claim["spec"]["volumeName"]
     persistent = cluster.get(f"/api/v1/persistentvolumes/{volume_name}")
@@ -136,7 +136,7 @@ def _require_claim(cluster: Cluster, pod: KubeObject, node: KubeObject, volume: 
 
 
 def _require_lasting_node(node: KubeObject) -> None:
-    """Karpenter deletes a node, with its disks, within seconds of its last pod ("Disruption" in its manual)."""
+    """Raise PreconditionError if Karpenter may delete the node and its disks once empty (its manual, "Disruption")."""
     metadata = node["metadata"]
     if _KARPENTER_POOL in metadata["labels"] and metadata.get("annotations", {}).get(_DO_NOT_DISRUPT) != "true":
         raise PreconditionError(
@@ -158,14 +158,14 @@ def _require_bound(subject: str, item: KubeObject) -> None:
 
 
 def _is_on_one_node(volume_spec: KubeObject, node: KubeObject) -> bool:
-    """The CSI drivers of local disks have topology keys of their own, whose value is the node's name."""
+    """Return whether a volume's affinity names a single node: by host name, or by a CSI driver's topology key."""
     terms = volume_spec.get("nodeAffinity", {}).get("required", {}).get("nodeSelectorTerms", ())
     if len(terms) != 1:
         return False
     name = node["metadata"]["name"]
     return any(
-        each["operator"] == "In"
-        and len(each["values"]) == 1
-        and (each["key"] in (_HOSTNAME, "metadata.name") or ("csi" in volume_spec and name in each["values"]))
-        for each in (*terms[0].get("matchExpressions", ()), *terms[0].get("matchFields", ()))
+        term["operator"] == "In"
+        and len(term["values"]) == 1
+        and (term["key"] in (_HOSTNAME, "metadata.name") or ("csi" in volume_spec and name in term["values"]))
+        for term in (*terms[0].get("matchExpressions", ()), *terms[0].get("matchFields", ()))
     )

@@ -113,34 +113,34 @@ class CheckResult:
             examined=verdict.examined,
             findings=verdict.findings[:MAX_FINDINGS],
             prerequisites=verdict.prerequisites,
-            violations=tuple(LocatedFinding(each, locate(each.subject)) for each in verdict.violations),
+            violations=tuple(LocatedFinding(finding, locate(finding.subject)) for finding in verdict.violations),
             decisions=verdict.decisions,
             voided=verdict.voided,
         )
 
     def decisions_in(self, requirement: Requirement) -> tuple[Decision, ...]:
-        """Return the decisions of its findings, or else that of its verdict."""
+        """Return the decisions of the check's findings, or else the decision of its verdict."""
         return self.decisions or decide_outcome(self.verdict, requirement)
 
     @property
     def advisory(self) -> bool:
-        """Whether the findings that give it its verdict are all advisories."""
+        """Whether the findings that give the check its verdict are all advisories."""
         binding = Status.FAILS if self.verdict is Outcome.VIOLATED else Status.UNDECIDED
-        return bool(self.decisions) and all(each.status is not binding for each in self.decisions)
+        return bool(self.decisions) and all(decision.status is not binding for decision in self.decisions)
 
     @property
     def rank(self) -> tuple[bool, bool]:
-        """Of the checks with one verdict, the first decides: one that fails the gate, and that says what is down."""
-        return self.advisory, not any(each.finding.layer is Layer.AVAILABILITY for each in self.violations)
+        """A sort key among checks of one verdict: first those that fail the gate, and that say what is down."""
+        return self.advisory, not any(violation.finding.layer is Layer.AVAILABILITY for violation in self.violations)
 
     @property
     def steps_to_enable(self) -> int:
-        """The number of its prerequisites. A reason that lists none stands for one."""
+        """The number of the check's prerequisites. A reason that lists none stands for one."""
         return max(1, len(self.prerequisites))
 
     @property
     def is_omitted(self) -> bool:
-        """Whether it is a supplementary check that was skipped, which leaves the verdict to the others."""
+        """Whether the result is a supplementary check that was skipped, which leaves the verdict to the others."""
         return self.supplementary and self.opt_in
 
 
@@ -165,18 +165,18 @@ class RequirementResult:
 
     @property
     def statuses(self) -> frozenset[Status]:
-        """Those of the findings of its checks, or else that of its verdict."""
+        """The statuses of the checks' findings, or else that of the requirement's verdict."""
         decisions: list[Decision] = []
         for check in self.checks:
             if not check.is_omitted:
                 decisions += check.decisions_in(self.requirement)
         if not decisions:
             decisions += decide_outcome(self.verdict, self.requirement)
-        return frozenset(each.status for each in decisions)
+        return frozenset(decision.status for decision in decisions)
 
     @property
     def advisory(self) -> bool:
-        """Whether it is violated, and no violation fails the default gate."""
+        """Whether the requirement is violated, and no violation fails the default gate."""
         return self.verdict is Outcome.VIOLATED and Status.FAILS not in self.statuses
 
     @property
@@ -195,11 +195,11 @@ class RequirementResult:
 
     @property
     def prerequisites(self) -> tuple[str, ...]:
-        """Those that its `reason` names, in the order in which to grant them."""
+        """The prerequisites that `reason` names, in the order in which to grant them."""
         return next((check.prerequisites for check in self.checks if check.reason == self.reason), ())
 
     def enabling_step(self, file: str) -> str:
-        """Return what would let a run with this environment file test it; "" if it was tested, or that is unknown."""
+        """Return the step that lets a run with this file test the requirement; "" if it was tested, or unknown."""
         if self.verdict is not Outcome.NOT_TESTED:
             return ""
         remedies = (check.remedy for check in self.checks if check.reason == self.reason)
@@ -207,7 +207,7 @@ class RequirementResult:
 
     @property
     def unobserved(self) -> bool:
-        """Whether it is inconclusive because an API or exec request failed, which says nothing about the network."""
+        """Whether the requirement is inconclusive because an API or exec request failed, and not the network."""
         if self.verdict is not Outcome.INCONCLUSIVE:
             return False
         check = self.deciding_check
@@ -215,41 +215,41 @@ class RequirementResult:
 
     @property
     def withheld(self) -> bool:
-        """Whether it was not tested to spare a degraded database."""
+        """Whether the requirement was not tested to spare a degraded database."""
         reasons = (check.gap_reason for check in self.checks)
         return self.verdict is Outcome.NOT_TESTED and GapReason.WITHHELD in reasons
 
     @property
     def bug(self) -> bool:
-        """Whether it is inconclusive because of a bug."""
+        """Whether the requirement is inconclusive because of a bug."""
         if self.verdict is not Outcome.INCONCLUSIVE:
             return False
         return any(check.gap_reason is GapReason.BUG for check in self.checks)
 
     @property
     def violations(self) -> tuple[LocatedFinding, ...]:
-        """Those of all its checks."""
-        return tuple(each for check in self.checks for each in check.violations)
+        """The violations of all the requirement's checks."""
+        return tuple(violation for check in self.checks for violation in check.violations)
 
     @property
     def evidence(self) -> tuple[EvidenceRecord, ...]:
-        """The distinct evidence files of its checks."""
+        """The distinct evidence files of the requirement's checks."""
         return tuple(dict.fromkeys(record for check in self.checks for record in check.evidence))
 
     @property
     def objects(self) -> tuple[str, ...]:
-        """The subjects of its findings, as a waiver must name them."""
+        """The subjects of the requirement's findings, as a waiver must name them."""
         return tuple(dict.fromkeys(subject for check in self.checks for subject in check.subjects))
 
     @property
     def outages(self) -> tuple[InOutage, ...]:
-        """The outages that its findings are about."""
-        locations = [each for check in self.checks for each in check.locations]
-        return tuple(dict.fromkeys(each.outage for each in locations if each.outage))
+        """The outages that the requirement's findings are about."""
+        locations = [location for check in self.checks for location in check.locations]
+        return tuple(dict.fromkeys(location.outage for location in locations if location.outage))
 
     @property
     def remarks(self) -> tuple[str, ...]:
-        """The distinct warnings of its checks."""
+        """The distinct warnings of the requirement's checks."""
         return tuple(dict.fromkeys(warning for check in self.checks for warning in check.warnings))
 
 
@@ -274,7 +274,7 @@ class RunResults:
 
     @property
     def checks(self) -> tuple[CheckResult, ...]:
-        """Those of all requirements."""
+        """The results of the checks of all requirements."""
         return tuple(check for row in self.rows for check in row.checks)
 
     def with_outcome(self, verdict: Outcome) -> tuple[RequirementResult, ...]:
@@ -325,11 +325,11 @@ def aggregate_results(
     partial = {check.requirement for check in omitted if _is_needed(check, catalogue, fleet)}
     included = _wholly_requested(catalogue, requested, deselected)
     rows = []
-    for each in catalogue.requirements:
-        if each.id in results:
-            rows.append(_row(each, tuple(results[each.id]), partial=each.id in partial))
+    for requirement in catalogue.requirements:
+        if requirement.id in results:
+            rows.append(_row(requirement, tuple(results[requirement.id]), partial=requirement.id in partial))
         else:
-            rows.append(_unselected_row(each, fleet, narrowed=narrowed and each.id not in included))
+            rows.append(_unselected_row(requirement, fleet, narrowed=narrowed and requirement.id not in included))
     topology = topology or Topology()
     violated = _divide_violations(catalogue, rows, topology, losses, steps)
     linked = tuple(_with_causes(row, violated, topology) for row in rows)
@@ -372,11 +372,11 @@ def _wholly_requested(catalogue: Catalogue, requested: Sequence[str], deselected
     if not requested:
         return set()
     filtered = {check.requirement for check in deselected}
-    return {each.id for each in catalogue.select(requested) if each.id not in filtered}
+    return {requirement.id for requirement in catalogue.select(requested) if requirement.id not in filtered}
 
 
 def _not_started(check: SelectedCheck, entry: Requirement, fleet: Fleet | None, problem: str | None) -> CheckResult:
-    """A check that the plan or the flags rule out has the same verdict as in a complete run."""
+    """Return the result of a check that did not start: inconclusive, unless the plan or the flags rule it out."""
     reason = problem or "the run ended before this check"
     result = CheckResult(check.nodeid, entry.id, "setup", Outcome.INCONCLUSIVE, reason, 0.0, started=False, ended=False)
     skip = entry.skip_verdict(fleet, check.needs) if fleet else None
@@ -447,7 +447,7 @@ def _divide_violations(
     outcomes = {row.requirement.id: row.verdict for row in rows}
     findings = {
         catalogue.with_controls(row.requirement, outcomes): [
-            with_inferred_step(row.requirement.id, each, steps) for each in _violations(row)
+            with_inferred_step(row.requirement.id, violation, steps) for violation in _violations(row)
         ]
         for row in rows
         if row.verdict is Outcome.VIOLATED
@@ -464,7 +464,7 @@ def _violations(row: RequirementResult) -> Sequence[LocatedFinding]:
         return check.violations
     finding = Finding("", row.expected, row.reason, layer=check.layer)
     locations = check.locations or (Location(),)
-    return [LocatedFinding(finding, each) for each in locations]
+    return [LocatedFinding(finding, location) for location in locations]
 
 
 def _as_violation(row: RequirementResult, topology: Topology) -> Violation:
@@ -479,7 +479,7 @@ def _with_causes(row: RequirementResult, violated: Sequence[Violation], topology
     if not violated:
         return row
     identifier = row.requirement.id
-    parts = [each for each in violated if each.requirement.id == identifier]
+    parts = [violation for violation in violated if violation.requirement.id == identifier]
     if not parts:
         parts.append(_as_violation(row, topology))
     causes: dict[str, None] = {}
@@ -490,10 +490,10 @@ def _with_causes(row: RequirementResult, violated: Sequence[Violation], topology
 
 
 def _possible_causes(row: RequirementResult, violated: Sequence[Violation]) -> Sequence[Violation]:
-    """Only what is down explains a failed request. Nothing explains a bug, or a check that did not start."""
+    """Return the violations that may explain a result: for a failed request only what is down; for a bug, none."""
     if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE):
         return ()
     check = row.deciding_check
     if check is None or (check.started and check.gap_reason is None):
         return violated
-    return [each for each in violated if each.is_down] if row.unobserved else ()
+    return [violation for violation in violated if violation.is_down] if row.unobserved else ()

@@ -22,7 +22,11 @@ def compare_runs(before: FinishedRun, after: FinishedRun) -> Drift:
     old, new = _snapshot(before), _snapshot(after)
     # Not checking a requirement is no change.
     rows = after.compliance.requirements
-    omitted = {x.id: x.verdict for x in rows if x.unfinished or (x.verdict is Outcome.NOT_COVERED and not x.in_scope)}
+    omitted = {
+        row.id: row.verdict
+        for row in rows
+        if row.unfinished or (row.verdict is Outcome.NOT_COVERED and not row.in_scope)
+    }
     drift = compare(replace(old, verdicts={**old.verdicts, **omitted}), new)
     changes, notes = drift.changes, list(drift.not_compared)
     for family in sorted(FAMILIES.keys() - old.facts.keys() - new.facts.keys()):
@@ -65,7 +69,7 @@ def _earlier_runs(run: FinishedRun) -> list[Path]:
 
 
 def _is_baseline(candidate: Compliance, current: Compliance) -> bool:
-    """An aborted or narrower run in between must not hide what changed since the last complete one."""
+    """Return whether an earlier run is complete and broad enough for comparison. Another could hide changes."""
     return (
         candidate.run.start <= current.run.start
         and candidate.run.exit in (EXIT_MET, EXIT_VIOLATED, EXIT_UNDECIDED)

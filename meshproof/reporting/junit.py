@@ -18,7 +18,7 @@ from meshproof.reporting.status import (
 _ELEMENTS = {"failed": "failure", "broken": "error", "skipped": "skipped"}
 _TOTALS = {"tests": "testcase", "failures": "failure", "errors": "error", "skipped": "skipped"}
 _ILLEGAL = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
-"""XML 1.0, section 2.2. Container logs contain some of these, and ElementTree does not escape them."""
+"""Characters that XML 1.0 (section 2.2) forbids. Container logs have some, and ElementTree does not escape them."""
 
 
 def render_junit(compliance: Compliance) -> str:
@@ -44,7 +44,7 @@ def _case(compliance: Compliance, row: RequirementEntry) -> Element:
     lines = [f"{label}: {text}" for label, text in requirement_details(row)]
     for check in row.tests:
         lines += [f"{check.nodeid}: {check.verdict.value}", *check.traceback.splitlines()]
-        lines += [f"  {describe_finding(each)}" for each in check.findings]
+        lines += [f"  {describe_finding(finding)}" for finding in check.findings]
     tag = _ELEMENTS.get(requirement_status(compliance, row))
     body = SubElement(case, tag, message=status_message(compliance, row)) if tag else SubElement(case, "system-out")
     body.text = "\n".join(lines)

@@ -33,7 +33,7 @@ LAST_CHECK = timedelta(seconds=10)
 
 FAILOVER = "DB-SURV-001"
 PLACEMENT = frozenset({"DB-FORM-003", "DB-FORM-014", "DB-SURV-012"})
-"""These concern the loss of any region. `require_survival` decides for the one that an outage hits."""
+"""The requirements on the loss of any region. `require_survival` decides for the one that an outage hits."""
 
 
 class QuorumLossError(MeshproofError):
@@ -42,8 +42,12 @@ class QuorumLossError(MeshproofError):
 
 def survival_requirements(catalogue: Catalogue) -> frozenset[str]:
     """Return the ids of the requirements whose violation can make a failover fail, by the catalogue's causal links."""
-    causes = (each for each in catalogue.select([]) if FAILOVER in each.higher_layer_effects | each.direct_effects)
-    return frozenset(each.id for each in causes) - PLACEMENT
+    causes = (
+        requirement
+        for requirement in catalogue.select([])
+        if FAILOVER in requirement.higher_layer_effects | requirement.direct_effects
+    )
+    return frozenset(requirement.id for requirement in causes) - PLACEMENT
 
 
 def health_problem(plan: Plan, database: DatabaseAdapter | None, list_pods: Callable[[], Sequence[DatabasePod]]) -> str:
@@ -98,7 +102,7 @@ def require_healthy(
 def require_writable(
     plan: Plan, database: DatabaseAdapter, list_pods: Callable[[], Sequence[DatabasePod]], within: timedelta
 ) -> None:
-    """Wait until it is healthy and the canaries succeed, before a workload's first write. Raises PreconditionError."""
+    """Wait until the database is healthy and the canaries succeed, before a first write. Raises PreconditionError."""
     try:
         require_healthy(plan, database, list_pods, within, partial(failing_canary, plan, database))
     except PreconditionError as error:

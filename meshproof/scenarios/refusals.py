@@ -38,7 +38,7 @@ class Prerequisites:
 
     @classmethod
     def of_outage(cls, catalogue: Catalogue) -> Self:
-        """Return those of a regional outage."""
+        """Return the prerequisites of a regional outage."""
         return cls._of_database(catalogue, frozenset(DATABASE_CAN_REJOIN), SURVIVORS_ARE_CONNECTED)
 
     def for_mode(self, plan: Plan, mode: OutageMode) -> Self:
@@ -49,7 +49,7 @@ class Prerequisites:
 
     @classmethod
     def of(cls, catalogue: Catalogue, disruption: Disruption | None) -> Self:
-        """Return those of the disruption that a check declares, if it declares one."""
+        """Return the prerequisites of the disruption that a check declares, if it declares one."""
         if disruption is None:
             return cls(catalogue)
         required = frozenset(disruption.requires)
@@ -63,7 +63,7 @@ class Prerequisites:
         return cls(catalogue, required.union(survival_requirements(catalogue), evaluated), required, evaluated)
 
     def in_fleet(self, fleet: Fleet, exempt: Collection[str] = ()) -> Self:
-        """Require neither `exempt`, nor that the idle pods of a lab without a database can rejoin one."""
+        """Return the prerequisites without `exempt`, and without rejoining if the lab has no database."""
         idle = DATABASE_CAN_REJOIN if fleet.has_idle_database_pods else ()
         return replace(
             self, required=self.required.difference(exempt, idle), evaluated=self.evaluated.difference(exempt)
@@ -89,13 +89,13 @@ def unmet_findings(requirement: Requirement, verdict: Verdict) -> list[Unmet]:
     """Return the first finding of each status in a decided verdict, other than those that are waived."""
     if not verdict.decisions:
         decisions = decide_outcome(verdict.outcome, requirement)
-        return [Unmet(requirement.id, each.status, "", verdict.observed) for each in decisions]
+        return [Unmet(requirement.id, decision.status, "", verdict.observed) for decision in decisions]
     first: dict[Status, Unmet] = {}
     for finding in verdict.findings:
         subject = "" if finding.reason else str(finding.subject)
         unmet = Unmet(requirement.id, finding.status, subject, f"{finding.subject}: {finding.observed}")
         first.setdefault(finding.status, unmet)
-    return [each for each in first.values() if each.status is not Status.WAIVED]
+    return [unmet for unmet in first.values() if unmet.status is not Status.WAIVED]
 
 
 def _describe(finding: Unmet, requirement: Requirement) -> str:

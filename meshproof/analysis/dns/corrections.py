@@ -42,14 +42,14 @@ def upstreams_of(plan: Plan, dns: Dns, owner: str) -> list[str]:
         exists = any((frontend.region, frontend.address) == (owner, cluster_ip) for frontend in dns.frontends)
         return [str(cluster_ip)] if exists else []
     exposed = _exposed_frontends(dns, owner)
-    preferred = [each for each in exposed if each.balancer] or exposed
+    preferred = [frontend for frontend in exposed if frontend.balancer] or exposed
     planned = [(address, NODE_PORT) for region, address in dns.nodes if region == owner]
-    targets = [(each.address, each.port) for each in preferred] or planned
+    targets = [(frontend.address, frontend.port) for frontend in preferred] or planned
     return [f"{address}:{port}" for address, port in targets[:MAX_UPSTREAMS]]
 
 
 def check_node_port(plan: Plan, owner: str, port: int) -> str:
-    """Name the firewall rule that admits the other clusters' queries, which leave with their nodes' addresses."""
+    """Return advice to check that firewalls admit DNS queries from the other clusters' nodes to a NodePort."""
     directions = ((other.name, owner) for other in plan.others(owner))
     return check_rules(plan, f"UDP and TCP {port}", directions)
 
@@ -67,7 +67,7 @@ def forwarding_advice(plan: Plan, dns: Dns, client: str, owners: Collection[str]
     sentences = [f"Expose the DNS pods of {owner} on the node port {NODE_PORT}." for owner in unexposed]
     forwards = "; and ".join(f"{zones[owner]} to {upstreams[owner]}" for owner in owners)
     text = " ".join((*sentences, f"In {client}, forward {forwards}, and restart the DNS pods."))
-    config = next(each for each in dns.configurations if each.region == client)
+    config = next(config for config in dns.configurations if config.region == client)
     files = dict(config.files)
     is_complete = all(_correct_zone(plan, dns, config, owner, files) for owner in owners)
     changed = {name: content for name, content in files.items() if (name, content) not in config.files}
@@ -80,8 +80,8 @@ def forwarding_advice(plan: Plan, dns: Dns, client: str, owners: Collection[str]
 
 
 def _exposed_frontends(dns: Dns, region: str) -> list[DnsFrontend]:
-    frontends = (each for each in dns.frontends if each.region == region and not each.internal)
-    return [each for each in frontends if each.protocol is ProbeProtocol.UDP]
+    frontends = (frontend for frontend in dns.frontends if frontend.region == region and not frontend.internal)
+    return [frontend for frontend in frontends if frontend.protocol is ProbeProtocol.UDP]
 
 
 def _needs_service(plan: Plan, dns: Dns, owner: str) -> bool:
@@ -90,12 +90,12 @@ def _needs_service(plan: Plan, dns: Dns, owner: str) -> bool:
 
 
 def _create_service(plan: Plan, dns: Dns, owner: str) -> Kubectl:
-    ports = (each.port for each in dns.configurations if each.region == owner)
+    ports = (config.port for config in dns.configurations if config.region == owner)
     return create_object(owner, node_port_service(plan.dns.namespace, next(ports, 53)))
 
 
 def _zone_to_forward(plan: Plan, dns: Dns, client: str, owner: str) -> str:
-    """Return "" if the owner lacks the database's namespace, or nothing shows which other one it is to share."""
+    """Return the zone that `client` must forward to `owner`; "" if the facts do not show which one is right."""
     zone = remote_zone(plan, dns, client, owner)
     holders = [region for region, names in dns.namespaces if zone_namespace(plan, zone) in names]
     hides_local_names = client in holders and not domain_owner(plan, zone)
@@ -132,7 +132,7 @@ def _count_zones(plan: Plan, dns: Dns, client: str, forward: Forward) -> int:
 
 
 def _mistyped_zone(plan: Plan, dns: Dns, client: str, owner: str, zone: str) -> ZoneForward | None:
-    """Return a forward to the owner of a zone that resembles the right one, and whose namespace exists nowhere."""
+    """Return a `forward` to the owner whose zone looks like a typo of `zone`, in a namespace that exists nowhere."""
     existing = {name for _, names in dns.namespaces for name in names}
     for rule in zone_forwards(server_corefiles(dns)[client]):
         is_unused = zone_namespace(plan, rule.zone) not in existing and rule.zone == rule.address.zone
@@ -142,7 +142,7 @@ def _mistyped_zone(plan: Plan, dns: Dns, client: str, owner: str, zone: str) -> 
 
 
 def _set_upstreams(files: Files, forward: Forward, upstreams: list[str]) -> bool:
-    present = r"\s+".join(re.escape(each.text) for each in forward.upstreams)
+    present = r"\s+".join(re.escape(upstream.text) for upstream in forward.upstreams)
     return _edit_line(files, forward.position, rf"(?<=\s){present}(?!\S)", " ".join(upstreams))
 
 
@@ -160,7 +160,7 @@ def _add_block(files: Files, config: DnsConfiguration, zone: str, block: str) ->
 
 
 def _can_be_edited(config: DnsConfiguration, changed: Files) -> bool:
-    """A controller reverts the ConfigMaps that it owns. Without its version, a patch could undo a later change."""
+    """Return whether the changed ConfigMaps can be patched safely: no controller owns them, and a version is known."""
     main = config.files[0][0].partition("/")[0] if config.files else ""
     config_maps = {name.partition("/")[0] for name in changed}
     if not dict(config.resource_versions).get(main):
@@ -185,6 +185,6 @@ def _write_files(plan: Plan, config: DnsConfiguration, changed: Files) -> Iterat
 
 
 def _restart_servers(plan: Plan, region: str) -> Iterator[Kubectl]:
-    """Even with `reload`, the new file takes minutes to arrive, and cached denials outlast that."""
+    """Yield the commands that restart the DNS servers. `reload` takes minutes, and keeps cached denials."""
     for verb in ("restart", "status"):
         yield Kubectl(region, ("rollout", verb, f"deployment/{plan.dns.deployment}"), plan.dns.namespace)

@@ -6,7 +6,7 @@ from typing import Any
 
 LABELS = {"k8s-app": "kube-dns"}
 NODE_PORT = 30053
-"""Fixed, because other clusters' Corefiles name it."""
+"""The NodePort of the DNS Service for other clusters. It is fixed, because their Corefiles name it."""
 
 CACHE_SECONDS = 10
 CUSTOM_CONFIG_MAP = "coredns-custom"
@@ -27,7 +27,7 @@ def imports_custom_blocks(corefile: str) -> bool:
 def node_port_service(namespace: str, target_port: int = 53) -> dict[str, Any]:
     """Return the Service through which other clusters reach the DNS pods, if ClusterIPs are not routed."""
     port = {"port": 53, "nodePort": NODE_PORT} | ({} if target_port == 53 else {"targetPort": target_port})
-    ports = [{"name": each.lower(), "protocol": each, **port} for each in ("UDP", "TCP")]
+    ports = [{"name": protocol.lower(), "protocol": protocol, **port} for protocol in ("UDP", "TCP")]
     return {
         "apiVersion": "v1",
         "kind": "Service",

@@ -28,7 +28,7 @@ def _narrow_spec(spec: Mapping[str, Any], names: Collection[str]) -> Mapping[str
 def _narrow_rule(rule: Mapping[str, Any], names: Collection[str]) -> Mapping[str, Any]:
     if not (rule and rule.get("toPorts")):
         return rule
-    ports = [each for each in rule["toPorts"] if _allows_any(each, names)]
+    ports = [port_rule for port_rule in rule["toPorts"] if _allows_any(port_rule, names)]
     # Without ports, it would allow all. An empty rule allows nothing, and still isolates the pod.
     return {**rule, "toPorts": ports} if ports else {}
 
@@ -40,7 +40,7 @@ def _allows_any(ports: Mapping[str, Any], names: Collection[str]) -> bool:
 
 
 def _matches(pattern: str, name: str) -> bool:
-    """A `*` stays within one label, unless it is the whole pattern. `**` may cross labels."""
+    """Return whether a DNS name matches a pattern. `*` stays within a label, unless it is alone; `**` does not."""
     pattern = pattern.strip().lower().removesuffix(".")
     expression = re.escape(pattern).replace(r"\*\*", ".*").replace(r"\*", "[^.]*")
     return pattern == "*" or re.fullmatch(expression, name) is not None

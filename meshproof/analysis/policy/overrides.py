@@ -18,23 +18,25 @@ def overridden_rules(view: ClusterView, pod: Endpoint, path: str) -> Iterator[tu
     for direction in Direction:
         tiers = view.applicable_policies(position, direction, EnforcementStage.NORMAL)
         ordered = [policy for _, policies in tiers for policy in policies]
-        own = next((each for each in ordered if each.policy.path == path), None)
+        own = next((policy for policy in ordered if policy.policy.path == path), None)
         if own is None:
             continue
         for other in _not_before(own, ordered):
             for rule in other.rules.get(direction, ()):
-                if rule.action is CalicoAction.DENY and any(_may_overlap(rule, each) for each in own.rules[direction]):
+                if rule.action is CalicoAction.DENY and any(
+                    _may_overlap(rule, other) for other in own.rules[direction]
+                ):
                     yield other.policy.path, rule.name
 
 
 def _not_before(own: CalicoPolicy, ordered: list[CalicoPolicy]) -> list[CalicoPolicy]:
     """Include the policies of the same order, because Calico's releases break ties differently."""
-    ranks = [(each.tier, each.order) for each in ordered]
+    ranks = [(policy.tier, policy.order) for policy in ordered]
     return ordered[ranks.index((own.tier, own.order)) :]
 
 
 def _may_overlap(deny: CalicoRule, allow: CalicoRule) -> bool:
-    """Selectors are ignored: what they match can change at any time."""
+    """Return whether two rules share a protocol, address and port. Selectors are ignored: their matches change."""
     addresses = deny.peer.nets & allow.peer.nets or deny.peer.nets_v6 & allow.peer.nets_v6
     named_ports = deny.destination.ports and deny.destination.ports.names
     ports = named_ports or deny.destination.port_numbers & allow.destination.port_numbers

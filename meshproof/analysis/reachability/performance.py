@@ -23,10 +23,10 @@ MAX_PEERS = 4
 """Peers of a node in each other region. Regions of up to this size are probed as a full mesh."""
 
 MAX_FAN_IN = 64
-"""Each peer costs a node over 100 entries of its connection table."""
+"""The limit on peers that probe one node. Each costs it over 100 entries of its connection table."""
 
 RTT_SPREAD_RATIO = 0.25
-"""Paths between distant regions differ by more than a fixed budget."""
+"""The share by which a path's RTT may exceed its peers'. Long paths differ by more than a fixed budget."""
 
 
 def plan_pairs(nodes: Iterable[NodeKey], peers: int = MAX_PEERS) -> list[NodePair]:
@@ -37,7 +37,7 @@ def plan_pairs(nodes: Iterable[NodeKey], peers: int = MAX_PEERS) -> list[NodePai
     """
     regions = grouped((node[0], node) for node in sorted(nodes))
     links = [link for first, second in combinations(regions.values(), 2) for link in _links(first, second, peers)]
-    sizes = [len(each) for each in regions.values()]
+    sizes = [len(nodes) for nodes in regions.values()]
     if peers > 1 or max(sizes, default=0) > MAX_FAN_IN * min(sizes, default=0):
         links += [(ring[index - 1], node) for ring in regions.values() for index, node in enumerate(ring)]
     return list(dict.fromkeys(NodePair(*ends) for a, b in links if a != b for ends in ((a, b), (b, a))))
@@ -83,7 +83,7 @@ def in_underlay(place: Place, cells: Cells, limit: float) -> bool:
 
 
 def path_layer(underlay: bool) -> Layer | None:
-    """Return the underlay if a fault also affects the nodes' own traffic. Otherwise any layer can have it."""
+    """Return `Layer.UNDERLAY` if a fault also affects the nodes' own traffic; otherwise None, for any layer."""
     return Layer.UNDERLAY if underlay else None
 
 
@@ -103,7 +103,7 @@ def throughput_limits(budgets: Budgets, samples: Iterable[ThroughputSample]) -> 
 
 
 def delayed_pairs(budgets: Budgets, samples: Sequence[RttSample]) -> list[NodePair]:
-    """Return the pairs with round trips over a latency or jitter limit, those with the most first."""
+    """Return the node pairs with round trips over a latency or jitter limit, those with the most first."""
     samples = [sample for sample in samples if sample.microseconds]
     limits, counts = rtt_limits(budgets, samples), Counter[NodePair]()
     for sample in samples:
@@ -115,20 +115,20 @@ def delayed_pairs(budgets: Budgets, samples: Sequence[RttSample]) -> list[NodePa
 
 def exchange_rtt_limits(budgets: Budgets, exchanges: Iterable[PayloadExchange]) -> dict[PayloadExchange, float]:
     """Return the limit in microseconds, relative to its peers, of each exchange that has an RTT across a link."""
-    remote = (each for each in exchanges if each.pair.source != each.pair.target)
-    timed = [each for each in remote if each.attempts[0].sent]
-    limits = rtt_limits(budgets, (RttSample(each.pair, (each.rtt_us,)) for each in timed))
-    return {each: limits[each.pair.regions] for each in timed}
+    remote = (exchange for exchange in exchanges if exchange.pair.source != exchange.pair.target)
+    timed = [exchange for exchange in remote if exchange.attempts[0].sent]
+    limits = rtt_limits(budgets, (RttSample(exchange.pair, (exchange.rtt_us,)) for exchange in timed))
+    return {exchange: limits[exchange.pair.regions] for exchange in timed}
 
 
 def delayed_exchanges(budgets: Budgets, limits: Mapping[PayloadExchange, float]) -> set[PayloadExchange]:
     """Return the exchanges whose RTT exceeds the budget, or their limit from `exchange_rtt_limits`."""
     budget = to_microseconds(budgets.rtt)
-    return {each for each, limit in limits.items() if each.rtt_us > min(budget, limit)}
+    return {exchange for exchange, limit in limits.items() if exchange.rtt_us > min(budget, limit)}
 
 
 def rtt_limits(budgets: Budgets, samples: Iterable[RttSample]) -> dict[tuple[str, str], float]:
-    """Return the limit in microseconds by (source, target) region, relative to the lower quartile of the medians."""
+    """Return the RTT limit in microseconds by (source, target) region, from the lower quartile of the medians."""
     medians = grouped((sample.pair.regions, median(sample.microseconds)) for sample in samples)
     references = {regions: percentile(values, 25) for regions, values in medians.items()}
     spread = to_microseconds(budgets.rtt_spread)

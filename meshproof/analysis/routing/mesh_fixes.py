@@ -26,12 +26,12 @@ MAX_ENDPOINTS = 3
 
 _CERTGEN = f"{KVSTORE}-generate-certs"
 _CA_AS_VALUES = '{"tls": {"ca": {"cert": "{{index .data "ca.crt"}}", "key": "{{index .data "ca.key"}}"}}}'
-"""A Go template. The chart prefers these values to the Secret, so a copy of the Secret would not last."""
+"""A Go template that prints the CA's Secret as Helm values. The chart would overwrite a copy of the Secret."""
 
 
 @dataclass(frozen=True)
 class MeshFixes:
-    """The objects of a mesh. A fix has no commands if no Cilium agent of its cluster is among them."""
+    """Builds fixes for a Cluster Mesh. A fix has no commands if the inventory has no Cilium agent of its cluster."""
 
     plan: Plan
     inventory: Inventory
@@ -106,7 +106,10 @@ class MeshFixes:
 
     def service(self, region: str) -> Service | None:
         """Return the Service of a region's kvstore, if it has one."""
-        return next((item for item in self.inventory.services if (item.region, item.name) == (region, KVSTORE)), None)
+        return next(
+            (service for service in self.inventory.services if (service.region, service.name) == (region, KVSTORE)),
+            None,
+        )
 
     def _ready_nodes(self, region: str) -> list[Node]:
         return [node for node in self.inventory.nodes if node.region == region and node.ready and node.internal_ip]

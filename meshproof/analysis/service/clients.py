@@ -15,10 +15,10 @@ from meshproof.model.plan import Plan
 from meshproof.model.subjects import RegionRef
 
 MIN_EXTRA_LATENCY_S = 1.0
-"""A busy runner can add this much to a statement."""
+"""The seconds that a busy runner can add to a statement."""
 
 FINAL_EXTRA_LATENCY_S = 0.25
-"""What a busy runner, or a lease that has moved, may add to the median at the end of a change."""
+"""The seconds that a busy runner, or a lease that has moved, may add to the median at the end of a change."""
 
 
 def measure_clients(
@@ -59,7 +59,7 @@ def _measure_client(
         seen = [interval for _, interval in affected]
         proven = [interval for op, interval in affected if not refusal_of(op)]
         if kind is Kind.AVAILABILITY:
-            proven += [(each.since, each.until) for each in join_interruptions(proven)]
+            proven += [(interruption.since, interruption.until) for interruption in join_interruptions(proven)]
         seconds = window.seconds(proven, [*expected, *window.unobserved.get(first.region, ())])
         doubtful = window.seconds([*seen, *proven], expected) - seconds
         streak = len(list(takewhile(shows, (op for op, _ in reversed(held)))))

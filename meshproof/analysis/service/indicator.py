@@ -32,7 +32,7 @@ class Window:
     polled: bool = False
 
     def seconds(self, intervals: Sequence[Interval], excused: Sequence[Interval] = ()) -> float:
-        """Return how much of the window the intervals cover and `excused` does not."""
+        """Return the seconds of the window that the intervals cover and `excused` does not."""
         whole = (self.since, self.until)
         return max(0.0, overlap(whole, [*intervals, *excused]) - overlap(whole, excused)) if intervals else 0.0
 
@@ -74,7 +74,7 @@ class Indicator:
     slower: str = ""
 
     def describe(self) -> str:
-        """Return the symptom and its extent."""
+        """Return the symptom with its total duration in seconds, or with the number of crashes."""
         if self.kind is Kind.CRASHES:
             return f"{pluralize(self.crashes, 'unplanned restart')} ({self.symptom})"
         return f"{self.symptom} for {self.seconds + self.doubtful:.1f} s in total"
@@ -83,14 +83,16 @@ class Indicator:
 def add_up(indicators: Iterable[Indicator]) -> list[Indicator]:
     """Combine the indicators of consecutive windows, given in order."""
     totals: dict[tuple[Kind, str], Indicator] = {}
-    for each in indicators:
-        earlier = totals.get((each.kind, each.subject), Indicator(each.kind, each.subject, each.symptom))
-        totals[each.kind, each.subject] = replace(
-            each,
-            symptom=max(each, earlier, key=lambda part: (part.seconds, part.crashes)).symptom,
-            seconds=earlier.seconds + each.seconds,
-            doubtful=earlier.doubtful + each.doubtful,
-            unknown=earlier.unknown or each.unknown,
-            crashes=earlier.crashes + each.crashes,
+    for indicator in indicators:
+        earlier = totals.get(
+            (indicator.kind, indicator.subject), Indicator(indicator.kind, indicator.subject, indicator.symptom)
+        )
+        totals[indicator.kind, indicator.subject] = replace(
+            indicator,
+            symptom=max(indicator, earlier, key=lambda part: (part.seconds, part.crashes)).symptom,
+            seconds=earlier.seconds + indicator.seconds,
+            doubtful=earlier.doubtful + indicator.doubtful,
+            unknown=earlier.unknown or indicator.unknown,
+            crashes=earlier.crashes + indicator.crashes,
         )
     return list(totals.values())

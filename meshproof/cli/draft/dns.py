@@ -70,9 +70,9 @@ def _custom_gke_domain(survey: Survey, servers: ClusterDns) -> str:
 
 def relate_dns(surveys: Sequence[Survey]) -> None:
     """Derive the cluster domains, and whether ClusterIPs are routed, from what the clusters forward."""
-    forwards = [each for survey in surveys for each in zone_forwards(survey.corefile)]
-    forwarded = {f".{each.zone}".rpartition(".svc.")[2].lstrip(".") for each in forwards} - {CLUSTER_DOMAIN}
-    targets = {str(address) for each in forwards for address, _port in each.forward.targets}
+    forwards = [forward for survey in surveys for forward in zone_forwards(survey.corefile)]
+    forwarded = {f".{forward.zone}".rpartition(".svc.")[2].lstrip(".") for forward in forwards} - {CLUSTER_DOMAIN}
+    targets = {str(address) for forward in forwards for address, _port in forward.forward.targets}
     addresses = [survey.region["dns_address"].value for survey in surveys if "dns_address" in survey.region]
     routed = len(set(addresses)) == len(addresses) and not targets.isdisjoint(addresses)
     for survey in surveys:
@@ -87,13 +87,13 @@ def relate_dns(surveys: Sequence[Survey]) -> None:
 
 
 def _joined_domains(survey: Survey) -> list[str]:
-    """The join list shows the domains of the design, even before any cluster forwards them."""
+    """Return the custom cluster domains in the join list, which has them even before any cluster forwards them."""
     domains = re.findall(r"\.svc\.([a-z0-9.-]+)", start_flag(survey, "--join"))
     return sorted(set(map(normalize_dns_name, domains)) - {CLUSTER_DOMAIN})
 
 
 def _lacks_forwarding(survey: Survey) -> bool:
-    """A ClusterSet and Cloud DNS need none, and what was not read may have it."""
+    """Return whether a cluster is known to forward no zone, and uses neither a ClusterSet nor Cloud DNS."""
     corefile = survey.corefile
     if not corefile.blocks or corefile.unread or survey.region.keys() & {"clusterset_id", "node_local_dns"}:
         return False

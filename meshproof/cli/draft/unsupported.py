@@ -24,7 +24,7 @@ EXTERNAL_DNS = "external-dns.alpha.kubernetes.io/"
 """The prefix of ExternalDNS's annotations. For a headless Service, it publishes POD.HOSTNAME with the pod's address."""
 
 STILL_VERIFIED = ("DB-FORM-001", "DB-FORM-010", "DB-FORM-011", "DB-FORM-013", "DB-FORM-014", "DB-SURV-012")
-"""These need only connections to the database from within each cluster."""
+"""The requirements that need only connections to the database from within each cluster."""
 
 
 def describe_unsupported(surveys: Iterable[Survey]) -> Iterator[str]:
@@ -33,7 +33,7 @@ def describe_unsupported(surveys: Iterable[Survey]) -> Iterator[str]:
     for design, contexts in designs.items():
         yield f"meshproof cannot verify this design: in {format_list(contexts)}, the database's pods {design}."
     if designs:
-        options = " ".join(f"--requirement {each}" for each in STILL_VERIFIED)
+        options = " ".join(f"--requirement {requirement}" for requirement in STILL_VERIFIED)
         yield (
             "The checks of routes, reachability, MTU, DNS and policy probe the pod network, so they can fail although "
             "the database works, or pass although it does not. Outages are not supported. If a probe pod can log in "
@@ -54,7 +54,7 @@ def _designs(survey: Survey) -> Iterator[str]:
 
 
 def _advertises_host_port(pod: KubeObject) -> bool:
-    """A host port alone may serve only clients, and the node's address alone may be that of a monitoring agent."""
+    """Return whether a database pod has a host port and advertises its node's address. Neither alone proves that."""
     container = database_container(pod["spec"], DatabasePlan())
     ports = container.get("ports") or ()
     if not any(port.get("hostPort") for port in ports):
@@ -70,11 +70,11 @@ def _advertises_host_port(pod: KubeObject) -> bool:
 def _has_proxy(pod: KubeObject) -> bool:
     containers = (*pod["spec"]["containers"], *(pod["spec"].get("initContainers") or ()))
     annotations = pod["metadata"].get("annotations") or {}
-    return annotations.get(AMBIENT) == "enabled" or any(each.get("name") in PROXIES for each in containers)
+    return annotations.get(AMBIENT) == "enabled" or any(container.get("name") in PROXIES for container in containers)
 
 
 def _advertises_external_address(survey: Survey) -> bool:
-    """An address that is computed at the start counts if each pod is exposed, and the join list is external too."""
+    """Return whether the database advertises an external address, or exposes each pod and joins such addresses."""
     if _is_external(survey, start_flag(survey, "--advertise-host", "--advertise-addr")):
         return True
     by_locality = start_flag(survey, "--locality-advertise-addr").split(",")  # each is TIER=VALUE@ADDRESS
@@ -107,11 +107,11 @@ def published_domains(survey: Survey) -> tuple[str, ...]:
         is_headless = service["spec"].get("clusterIP") == "None"
         if is_headless and not has_other_targets and any(service_selects(service, pod) for pod in survey.members):
             domains += annotations.get(f"{EXTERNAL_DNS}hostname", "").replace(",", " ").split()
-    return tuple(f".{each.lower().strip('.')}" for each in domains)
+    return tuple(f".{domain.lower().strip('.')}" for domain in domains)
 
 
 def _exposes_each_pod(survey: Survey) -> bool:
-    exposed = [each for each in survey.services if each["spec"].get("type") in ("LoadBalancer", "NodePort")]
+    exposed = [service for service in survey.services if service["spec"].get("type") in ("LoadBalancer", "NodePort")]
     backends = []
     for service in exposed:
         backends.append([pod for pod in survey.members if service_selects(service, pod)])

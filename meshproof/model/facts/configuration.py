@@ -119,11 +119,11 @@ class MeshConfiguration(FactFamily):
     peerings: tuple[BgpPeering, ...] = ()
     gaps: tuple[Gap, ...] = ()
     filters: tuple[BgpFilter, ...] = ()
-    """They only name the cause of a missing route, so one that could not be read is no gap."""
+    """The BGPFilters. They only name the cause of a missing route, so one that could not be read is no gap."""
 
     def identity(self, region: str) -> MeshIdentity | None:
         """Return the first identity of a region; None if its configuration was not read."""
-        return next((each for each in self.identities if each.region == region), None)
+        return next((identity for identity in self.identities if identity.region == region), None)
 
 
 @dataclass(frozen=True)

@@ -61,7 +61,7 @@ class ExcludedNode:
 
     @property
     def is_down(self) -> bool:
-        """Whether it is not Ready, was deleted, or has a kubelet that does not respond."""
+        """Whether the node is not Ready, was deleted, or has a kubelet that does not respond."""
         return not self.node.ready or (self.problem is not None and self.problem.state is State.KUBELET_SILENT)
 
     @classmethod
@@ -82,7 +82,7 @@ def _convert_former_flags(stored: Any) -> Any:
 
 
 def describe_node_problem(problem: Problem) -> str:
-    """Complete a sentence about a node, given its own problem or that of its probe pod."""
+    """Return what is wrong with a node or its probe pod, as words that can follow the node's name."""
     return str(problem) if problem.state is State.NODE_NOT_READY else f"starts no probe pod: the pod {problem}"
 
 
@@ -143,28 +143,28 @@ class Inventory(FactFamily):
     services: tuple[Service, ...]
     gaps: tuple[Gap, ...] = ()
     excluded_nodes: tuple[ExcludedNode, ...] = ()
-    """These are not in `nodes`. `pods` has the pods of the planned ones; of one that is down, only the needed pods."""
+    """The nodes that are not verified. `pods` has those of the planned ones; of one that is down, only needed pods."""
     other_pods: tuple[PodAddresses, ...] = ()
     unreachable: tuple[UnreachableCluster, ...] = ()
-    """These clusters have only gaps, in every family."""
+    """The clusters whose API servers do not respond. They have only gaps, in every family."""
     obstacles: tuple[Gap, ...] = ()
     """For each node that works but has no probe pod, the known reason, with a `next_check`."""
 
     @property
     def unlisted_regions(self) -> set[str]:
         """The regions of the unreachable clusters, of which no node is known."""
-        return {each.region for each in self.unreachable} - {node.region for node in self.nodes}
+        return {cluster.region for cluster in self.unreachable} - {node.region for node in self.nodes}
 
     def in_listed_regions(self, gaps: Iterable[Gap]) -> list[Gap]:
-        """Return the `reference_gaps` of a check that judges nothing that refers to the `unlisted_regions`."""
+        """Return the gaps outside the unreachable regions, as `reference_gaps` for a check that ignores those."""
         unlisted = self.unlisted_regions
         return [gap for gap in gaps if gap.region not in unlisted]
 
     @property
     def counted_nodes(self) -> tuple[Node, ...]:
         """The verified nodes, and the other planned ones that are up or needed."""
-        planned = (each for each in self.excluded_nodes if each.planned)
-        return (*self.nodes, *(each.node for each in planned if each.node.needed_because or not each.is_down))
+        planned = (entry for entry in self.excluded_nodes if entry.planned)
+        return (*self.nodes, *(entry.node for entry in planned if entry.node.needed_because or not entry.is_down))
 
     @property
     def present_nodes(self) -> tuple[Node, ...]:
@@ -175,18 +175,18 @@ class Inventory(FactFamily):
     @property
     def running_nodes(self) -> tuple[Node, ...]:
         """The verified nodes, and the other planned ones that are up."""
-        return (*self.nodes, *(each.node for each in self.excluded_nodes if each.planned and not each.is_down))
+        return (*self.nodes, *(entry.node for entry in self.excluded_nodes if entry.planned and not entry.is_down))
 
     @property
     def absent_nodes(self) -> tuple[ExcludedNode, ...]:
         """The nodes to which no session and no route is expected."""
-        return tuple(each for each in self.excluded_nodes if each.is_down)
+        return tuple(entry for entry in self.excluded_nodes if entry.is_down)
 
     @property
     def registered_nodes(self) -> tuple[Node, ...]:
         """All nodes. An excluded node that runs the CNI is still a valid peer and next hop."""
         # In a mapping by address, a verified node then replaces an absent predecessor.
-        return (*(each.node for each in self.excluded_nodes), *self.nodes)
+        return (*(entry.node for entry in self.excluded_nodes), *self.nodes)
 
 
 @dataclass(frozen=True)
@@ -218,7 +218,7 @@ class AddressPool:
 
     @property
     def allocates_to_pods(self) -> bool:
-        """Whether pods or tunnel devices get addresses from it."""
+        """Whether pods or tunnel devices get addresses from the pool."""
         return not self.disabled and not self.load_balancer
 
 

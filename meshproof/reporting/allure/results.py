@@ -41,10 +41,10 @@ from meshproof.reporting.status import (
 )
 
 PREFIX = "meshproof-"
-"""Distinguishes our results and attachments from others in a shared --alluredir."""
+"""The prefix that tells our results and attachments from others in a shared --alluredir."""
 
 MAX_TEXT_BYTES, MAX_FIGURE_OR_CAPTURE_BYTES = 100_000, 2_000_000
-"""The page embeds its attachments. Larger files are only named."""
+"""The largest attachments that the page embeds, in bytes. Larger files are only named."""
 
 CATEGORIES = [
     {"name": name.replace("-", " ").capitalize(), "messageRegex": rf"^{name}: [\s\S]*"}
@@ -137,10 +137,10 @@ def _step(compliance: Compliance, row: RequirementEntry, check: CheckEntry) -> T
         parameters=[Parameter(name, value) for name, value in values.items() if value],
         steps=[
             TestStepResult(
-                name=describe_finding(each),
-                status=finding_status(compliance, row, each) if check.fails_gate else status,
+                name=describe_finding(finding),
+                status=finding_status(compliance, row, finding) if check.fails_gate else status,
             )
-            for each in check.findings
+            for finding in check.findings
         ],
         **_interval(compliance, check.seconds),
     )

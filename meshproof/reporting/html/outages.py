@@ -19,7 +19,7 @@ FAILOVER = ("DB-SURV-001", "DB-SURV-002", "DB-SURV-007", "DB-SURV-008", "DB-SURV
 DOWNTIME = (*FAILOVER, "OPS-WATCH-003")
 
 MAX_EMBEDDED_BYTES = 700_000
-"""For all timelines together. Further ones are only linked."""
+"""The bytes of all timelines that the page embeds together. Further ones are only linked."""
 
 TITLES = {
     OutageMode.PODS: "Database pods in {} killed and kept down",
@@ -72,7 +72,7 @@ def outage_rows(run: FinishedRun) -> list[OutageRow]:
 
 def longest_rto_s(outage: OutageEntry) -> float:
     """Return the longest downtime of a region that must remain available; 0 if there is none."""
-    return max((each.rto_s for each in outage.service if each.budget_s is not None), default=0)
+    return max((service.rto_s for service in outage.service if service.budget_s is not None), default=0)
 
 
 def _title(outage: OutageEntry) -> str:
@@ -105,16 +105,16 @@ def _rto(compliance: Compliance, outage: OutageEntry) -> Cell | None:
     decisions = Decisions.of(compliance, DOWNTIME)
     if not outage.service:
         return _missing(decisions, outage, "not measured")
-    if not (budgeted := [each for each in outage.service if each.budget_s is not None]):
+    if not (budgeted := [service for service in outage.service if service.budget_s is not None]):
         return None
-    worst = max(budgeted, key=lambda each: (not each.kept, each.rto_s))
+    worst = max(budgeted, key=lambda service: (not service.kept, service.rto_s))
     text = f"{'' if worst.resumed else '≥ '}{worst.rto_s:.1f} s (budget {worst.budget_s:g} s)"
     detail = f"{worst.work} in {worst.region}"
     return decisions.cell(Observation(text, detail, deviates=not worst.kept), outage=outage.name)
 
 
 def _rpo(compliance: Compliance, outage: OutageEntry) -> Cell:
-    """Claim RPO 0 only if the durability requirement is met and this outage is among its evidence."""
+    """Return an outage's RPO cell: 0 only if the durability requirement is met with this outage as evidence."""
     decisions = Decisions.of(compliance, [DURABILITY])
     for row in decisions.rows:
         if InOutage(outage.name, AnomalyKind.LOST_WRITE.value) in row.outages:

@@ -32,7 +32,7 @@ class Link:
 
     @property
     def mark(self) -> Mark:
-        """That of its worst cell. It is "ok" only if it carried pod traffic in both directions."""
+        """The mark of the link's worst cell. It is "ok" only if pod traffic passed in both directions."""
         cells = [cell for cells in self.layers.values() for cell in cells if cell and cell.mark != "neutral"]
         pods: list[Mark] = [cell.mark if cell else "neutral" for cell in self.layers.get("Pods", (None,))]
         return worst_mark([*pods, *(cell.mark for cell in cells)])
@@ -69,15 +69,15 @@ def build_links(
 
 
 def _bgp_sessions(plan: Plan, routing: Routing) -> Iterable[tuple[RegionPair, bool]]:
-    """CalicoNodeStatus has no AS numbers, and clusters can share one. The peer's address then shows its region."""
+    """Yield (region pair, whether established) per BGP session, by the peer's ASN or, if that is ambiguous, address."""
     by_asn = {region.as_number: region.name for region in plan.regions if region.as_number}
-    for each in routing.sessions:
-        if each.peer_as and each.peer_as != each.local_as:
-            remote = by_asn.get(each.peer_as)
+    for session in routing.sessions:
+        if session.peer_as and session.peer_as != session.local_as:
+            remote = by_asn.get(session.peer_as)
         else:
-            remote = _region_with(plan, each.peer_address)
+            remote = _region_with(plan, session.peer_address)
         if remote:
-            yield (each.region, remote), each.established
+            yield (session.region, remote), session.established
 
 
 def _region_with(plan: Plan, address: IPv4Address | None) -> str | None:
@@ -87,15 +87,15 @@ def _region_with(plan: Plan, address: IPv4Address | None) -> str | None:
 
 def _datastore_sessions(plan: Plan, federation: Federation) -> Iterable[tuple[RegionPair, bool]]:
     by_name = regions_by_mesh_name(plan)
-    for each in federation.remotes:
-        if each.remote in by_name:
-            yield (each.region, by_name[each.remote].name), each.ready
+    for remote in federation.remotes:
+        if remote.remote in by_name:
+            yield (remote.region, by_name[remote.remote].name), remote.ready
 
 
 def _session_cells(
     plan: Plan, sessions: Iterable[tuple[RegionPair, bool]], decisions: Decisions
 ) -> dict[RegionPair, Cell]:
-    """A count shows neither a missing peering nor a rejected route, so a finding about the link marks it too."""
+    """Return cells with the sessions up per region pair. A finding marks one too: counts hide rejected routes."""
     states = grouped(sessions)
     cells = {}
     for a, b in combinations((region.name for region in plan.regions), 2):
@@ -114,11 +114,11 @@ def down_by_region(fleet: Fleet, inventory: Inventory | None, decisions: Decisio
     for cluster in (*(inventory.unreachable if inventory else ()), *fleet.unreachable):
         text = "region lost" if cluster.lost else "API unreachable"
         observed[cluster.region] = Observation(text, cluster.observed, deviates=True)
-    return {region: decisions.cell(each, [region]) for region, each in observed.items()}
+    return {region: decisions.cell(rows, [region]) for region, rows in observed.items()}
 
 
 def _node_counts(plan: Plan, inventory: Inventory, decisions: Decisions) -> dict[str, Observation]:
-    """A node that was deleted shows only in the finding about its region."""
+    """Return the node count of each region that has a finding, which is all that shows a deleted node."""
     counts = Counter(node.region for node in inventory.registered_nodes)
     return {
         region.name: Observation(pluralize(counts[region.name], "node"), f"see {NODES}", deviates=True)
@@ -128,9 +128,9 @@ def _node_counts(plan: Plan, inventory: Inventory, decisions: Decisions) -> dict
 
 
 def _faulty_nodes(inventory: Inventory) -> dict[str, Observation]:
-    """A node that is Ready but starts no pod is "unusable"."""
+    """Describe each region's faulty nodes: as "down", or as "unusable" if one is Ready but starts no pod."""
     is_down = {node: True for node in inventory.nodes if not node.ready}
-    is_down |= {each.node: each.is_down for each in inventory.excluded_nodes if each.problem}
+    is_down |= {excluded.node: excluded.is_down for excluded in inventory.excluded_nodes if excluded.problem}
     observed = {}
     for region, nodes in grouped((node.region, node) for node in is_down).items():
         state = "down" if all(is_down[node] for node in nodes) else "unusable"

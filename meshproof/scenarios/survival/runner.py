@@ -76,7 +76,7 @@ _BASELINE_ATTEMPTS = 3
 _WATCHDOG_INTERVAL_S = 0.5
 
 _ROLLBACK_INTERVAL_S = 5.0
-"""An injection that is still running may make a further change after a rollback."""
+"""The seconds between repeated rollbacks. An injection that is still running may make a further change."""
 
 _HOLD_STEPS = 4
 """The number of times that clients open new sessions while an outage is held."""
@@ -107,7 +107,7 @@ class ExperimentTiming:
 
 
 _TRIAL_TIMING = ExperimentTiming(steady=timedelta(0), min_acks=0)
-"""A trial restart begins as soon as every client has been served."""
+"""The timing of a trial restart, which begins as soon as every client has been served."""
 
 
 @dataclass(frozen=True)
@@ -496,7 +496,7 @@ class _ExperimentRun:
         return lost_survivor(self._survivors, recent, must_be_ready=self._survivors_must_be_ready())
 
     def _survivors_must_be_ready(self) -> bool:
-        """A node is unready without the system ranges, and can be so during a failover, for which the RTO allows."""
+        """Return whether an unready surviving pod counts as lost: not during a failover, or without a quorum."""
         if self._takes_majority or SYSTEM in self._impact.databases:
             return False
         last = self._events[-1]
@@ -529,7 +529,7 @@ class _ExperimentRun:
     def _degradation(
         self, history: HistoryRecorder, samples: MonitorSamples, targets: Sequence[str], limit: timedelta
     ) -> str:
-        """Describe a crash or a symptom beyond the limit since the first action, or return "". Doubt is no excuse."""
+        """Describe a crash or a symptom beyond `limit` since the first action, or return "". Doubtful time counts."""
         since = self._first_action
         if since is None:
             return ""
@@ -566,7 +566,7 @@ class _ExperimentRun:
             if not cancelled.wait(delay.total_seconds()):
                 self._workload.run(region, session, history, [request], self._timeout)
 
-        threads = [threading.Thread(target=send, args=each, name="minority", daemon=True) for each in sessions]
+        threads = [threading.Thread(target=send, args=session, name="minority", daemon=True) for session in sessions]
         for thread in threads:
             thread.start()
             stack.callback(thread.join)
@@ -713,7 +713,7 @@ class _ExperimentRun:
     ) -> list[Operation]:
         """Run the reads from all regions concurrently. A region that cannot connect is recorded as a gap."""
         reads = map_concurrently(lambda region: self._read_from(region, history, queries), regions)
-        return sorted(chain.from_iterable(each for _, each in reads), key=lambda operation: operation.number)
+        return sorted(chain.from_iterable(result for _, result in reads), key=lambda operation: operation.number)
 
     def _read_from(
         self, region: str, history: HistoryRecorder, queries: Sequence[tuple[OperationType, str]]
@@ -821,9 +821,9 @@ def _require_service(context: ExperimentContext, history: HistoryRecorder, pod: 
 
 
 def _describe_excess(indicators: Iterable[Indicator], limit: timedelta) -> str:
-    for each in indicators:
-        if each.crashes or each.seconds + each.doubtful > limit.total_seconds():
-            return f"{each.subject}: {each.describe()}"
+    for indicator in indicators:
+        if indicator.crashes or indicator.seconds + indicator.doubtful > limit.total_seconds():
+            return f"{indicator.subject}: {indicator.describe()}"
     return ""
 
 

@@ -24,11 +24,11 @@ class Resets:
 
     def __init__(self, enforcement: Enforcement) -> None:
         self._participants = enforcement.participants
-        direct = [each for each in enforcement.trials if (each.protocol, each.mode) == ("TCP", ProbeMode.DIRECT)]
-        declared = [each for each in direct if self._is_declared(each)]
-        accepted = _ports([each for each in declared if each.outcome is ProbeOutcome.OPEN])
-        failed = _ports([each for each in declared if each.outcome is not ProbeOutcome.OPEN])
-        unauthorized = _ports([each for each in direct if self._resets_pod_without_role(each)])
+        direct = [trial for trial in enforcement.trials if (trial.protocol, trial.mode) == ("TCP", ProbeMode.DIRECT)]
+        declared = [trial for trial in direct if self._is_declared(trial)]
+        accepted = _ports([trial for trial in declared if trial.outcome is ProbeOutcome.OPEN])
+        failed = _ports([trial for trial in declared if trial.outcome is not ProbeOutcome.OPEN])
+        unauthorized = _ports([trial for trial in direct if self._resets_pod_without_role(trial)])
         # A closed port would accept nobody, and policy would keep a pod without a role from reaching it.
         self._behind_filter = accepted | unauthorized
         servers = ((self._participants[target], port) for target, port in accepted)
@@ -36,11 +36,11 @@ class Resets:
         real_pods = (pod for pod in self._participants if pod.kind is PeerKind.MEMBER)
         self._real_pods = grouped(((pod.role, pod.region), pod.address) for pod in real_pods)
         self.filtered = {target for target, _ in (unauthorized & accepted) - failed}
-        refused = {each.target for each in declared if self._is_refused_by_real_pod(each)}
+        refused = {trial.target for trial in declared if self._is_refused_by_real_pod(trial)}
         self.refusing = {target for target in refused if self._participants[target].role == DATABASE}
 
     def interpret(self, trial: FlowTrial) -> FlowTrial:
-        """Return a trial that counts as passed only if its reset shows that the target was reached."""
+        """Return the trial with a TCP reset reclassified, so that it passes only if the target itself sent it."""
         if (trial.protocol, trial.outcome) != ("TCP", ProbeOutcome.REFUSED):
             return trial
         if self._is_declared(trial):
@@ -66,7 +66,7 @@ class Resets:
         return replace(trial, received=False) if serving_regions and is_only_pod else _undecided(trial)
 
     def _is_declared(self, trial: FlowTrial) -> bool:
-        """Only an undeclared flow is given positive controls."""
+        """Return whether a trial is of a declared flow: from a role, and without a positive control."""
         return trial.control is None and bool(self._participants[trial.source].role)
 
     def _is_refused_by_real_pod(self, trial: FlowTrial) -> bool:
@@ -85,7 +85,7 @@ def resets_of(enforcement: Enforcement) -> Resets:
 
 
 def _ports(trials: list[FlowTrial]) -> _Ports:
-    return {(each.target, each.port) for each in trials}
+    return {(trial.target, trial.port) for trial in trials}
 
 
 def _undecided(trial: FlowTrial) -> FlowTrial:

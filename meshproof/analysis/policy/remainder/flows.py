@@ -88,26 +88,26 @@ def allowed_by_rule(chains: Iterable[RuleChain]) -> dict[str, Selector]:
 
 
 def all_of(*sets: Selector) -> Selector:
-    """Return the intersection."""
+    """Return the intersection of sets of flows."""
     terms = [term for term in _flat(sets, And) if term != ALL_FLOWS]
     return NO_FLOWS if NO_FLOWS in terms else conjoin(*terms)
 
 
 def any_of(*sets: Selector) -> Selector:
-    """Return the union."""
+    """Return the union of sets of flows."""
     terms = tuple(_flat(sets, Or))
     return ALL_FLOWS if ALL_FLOWS in terms else terms[0] if len(terms) == 1 else Or(terms)
 
 
 def none_of(*sets: Selector) -> Selector:
-    """Return the complement of the union."""
+    """Return the flows that are in none of the sets."""
     union = any_of(*sets)
     return constant(union == NO_FLOWS) if union in (NO_FLOWS, ALL_FLOWS) else Not(union)
 
 
 def _flat(sets: Iterable[Selector], group: type[And | Or]) -> Iterator[Selector]:
-    for each in sets:
-        yield from each.terms if isinstance(each, group) else (each,)
+    for flow_set in sets:
+        yield from flow_set.terms if isinstance(flow_set, group) else (flow_set,)
 
 
 def constant(holds: object) -> Selector:
@@ -122,13 +122,13 @@ def within(key: str, numbers: IntervalSet) -> Selector:
 
 def among(key: str, values: Iterable[int | IpAddress]) -> Selector:
     """Match flows whose numeric attribute is one of the values."""
-    numbers = (each if isinstance(each, int) else address_number(each) for each in values)
-    return within(key, IntervalSet.of((each, each) for each in numbers))
+    numbers = (value if isinstance(value, int) else address_number(value) for value in values)
+    return within(key, IntervalSet.of((number, number) for number in numbers))
 
 
 def with_protocol(*protocols: Protocol) -> Selector:
     """Match flows of these protocols."""
-    return among(PROTOCOL, (each.number for each in protocols))
+    return among(PROTOCOL, (protocol.number for protocol in protocols))
 
 
 def with_labels(labels: Mapping[str, str]) -> Selector:
