@@ -92,7 +92,8 @@ create_node() { kubectl get node "$NODE" >/dev/null 2>&1 || kubectl create --val
 join() {
     if grep -qsxF "$CA_HASH" "$STATE/joined"; then return; fi
     # Past the TLS bootstrap the kubelet registers by itself, and kubeadm would refuse the name of a Ready node.
-    if [[ -e $STATE/joined || ! -e /etc/kubernetes/kubelet.conf ]]; then
+    # The kubelet writes kubelet.conf before it asks for its certificate, so only the certificate shows that.
+    if [[ -e $STATE/joined || ! -e /var/lib/kubelet/pki/kubelet-client-current.pem ]]; then
         begin_attempt
         rm -f "$STATE/joined"
         kubeadm join --config "$STATE/kubeadm.yaml"

@@ -166,7 +166,7 @@ def on_host(root, files, commands):
         (root / file).write_text("ours\n")
     for program in ("cat", "find", "grep", "install", "mv", "rm", "rmdir", "sed", "sync"):
         (root / program).symlink_to(shutil.which(program))
-    scripts = "".join((SCRIPTS / name).read_text() for name in ("host.sh", "ownership.sh"))
+    scripts = "".join((SCRIPTS / name).read_text() for name in ("host.sh", "kubeadm.sh", "ownership.sh"))
     stubs = 'PATH=$PWD OWNER=ours ADDRESS=10.0.1.10 NEEDS_CGROUP_V2=; dpkg() { :; }; ip() { echo "ip $*"; }'
     script = "\n".join((re.sub("/(etc|sys|var)/", r"./\1/", scripts), stubs, commands))
     return subprocess.run(["bash", "-c", script], cwd=root, capture_output=True, text=True)
@@ -225,13 +225,21 @@ def test_the_release_decides_what_a_host_needs(calls, tmp_path):
 @pytest.mark.parametrize(("version", "status"), [("1.7.24~ds1", FAILED), ("2.0.0~ds1", 0), ("v2.2.1", 0)])
 def test_too_old_a_containerd_is_refused(tmp_path, version, status):
     commands = f"""
-        . {SCRIPTS}/kubeadm.sh
         dpkg() {{ {require_program("dpkg")} "$@"; }}
         containerd() {{ echo containerd github.com/containerd/containerd {version} revision; }}
         systemctl() {{ :; }}
         VERSION=1.38.0 MINIMUM_CONTAINERD=2.0 install_containerd
     """
     assert on_host(tmp_path, [], commands).returncode == status
+
+
+@pytest.mark.parametrize(
+    ("files", "output"), [([], "reset\njoin\n"), (["var/lib/kubelet/pki/kubelet-client-current.pem"], "")]
+)
+def test_a_join_is_repeated_until_the_kubelet_has_its_certificate(tmp_path, files, output):
+    attempt = ["var/lib/meshproof/kubeadm.yaml", "etc/kubernetes/kubelet.conf"]
+    commands = 'kubeadm() { echo "$1"; }; CONFIG={} CA_HASH=hash join'
+    assert on_host(tmp_path, [*attempt, *files], commands).stdout == output
 
 
 def test_the_error_of_a_script_has_its_problem_and_remedy(tmp_path):
