@@ -15,11 +15,17 @@ options = {SystemdCgroup = true}
 END
     fi
     need containerd:containerd
-    local version
+    local version config
     read -r _ _ version _ < <(containerd --version)
     dpkg --compare-versions "${version#v}" ge "$MINIMUM_CONTAINERD" ||
         fail "containerd is $version, and Kubernetes $VERSION needs $MINIMUM_CONTAINERD" \
             "install a later containerd, or choose an earlier provider.kubernetes_version"
+    # Debian's package looks for the CNI plugins in /usr/lib/cni, and Docker's disables CRI.
+    config=$(containerd config dump)
+    if [[ $config != */opt/cni/bin* ]] || grep -q '^disabled_plugins.*cri' <<<"$config"; then
+        fail "containerd has CRI disabled, or does not look for the CNI plugins in /opt/cni/bin" \
+            "correct disabled_plugins or bin_dir in /etc/containerd/config.toml, restart containerd, and try again"
+    fi
     systemctl enable containerd
     systemctl start containerd
 }

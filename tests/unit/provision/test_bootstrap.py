@@ -226,7 +226,7 @@ def test_the_release_decides_what_a_host_needs(calls, tmp_path):
 def test_too_old_a_containerd_is_refused(tmp_path, version, status):
     commands = f"""
         dpkg() {{ {require_program("dpkg")} "$@"; }}
-        containerd() {{ echo containerd github.com/containerd/containerd {version} revision; }}
+        containerd() {{ echo containerd github.com/containerd/containerd {version} revision; echo /opt/cni/bin; }}
         systemctl() {{ :; }}
         VERSION=1.38.0 MINIMUM_CONTAINERD=2.0 install_containerd
     """
@@ -240,6 +240,26 @@ def test_a_join_is_repeated_until_the_kubelet_has_its_certificate(tmp_path, file
     attempt = ["var/lib/meshproof/kubeadm.yaml", "etc/kubernetes/kubelet.conf"]
     commands = 'kubeadm() { echo "$1"; }; CONFIG={} CA_HASH=hash join'
     assert on_host(tmp_path, [*attempt, *files], commands).stdout == output
+
+
+@pytest.mark.parametrize(
+    ("config", "status"),
+    [
+        ('disabled_plugins = []\n  bin_dir = "/opt/cni/bin"', 0),
+        ("disabled_plugins = []\n  bin_dir = ''\n  bin_dirs = ['/opt/cni/bin']", 0),
+        ('disabled_plugins = []\n  bin_dir = "/usr/lib/cni"', FAILED),
+        ("disabled_plugins = ['io.containerd.grpc.v1.cri']\n  bin_dirs = ['/opt/cni/bin']", FAILED),
+    ],
+    ids=["1.x", "2.x", "Debian's package", "Docker's package"],
+)
+def test_a_containerd_that_could_start_no_pod_is_refused(tmp_path, config, status):
+    (tmp_path / "dump").write_text(config)
+    commands = """
+        containerd() { if [[ $1 == config ]]; then cat dump; else echo containerd path 2.0.0; fi; }
+        systemctl() { :; }
+        MINIMUM_CONTAINERD=1.6 install_containerd
+    """
+    assert on_host(tmp_path, [], commands).returncode == status
 
 
 def test_the_error_of_a_script_has_its_problem_and_remedy(tmp_path):
