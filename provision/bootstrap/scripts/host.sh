@@ -25,7 +25,11 @@ need() {
     # apt-daily may hold a lock for minutes after a boot, and `update` and dpkg cannot wait for one.
     local deadline=$((SECONDS + 300))
     until install_packages "${missing[@]}"; do
-        ((SECONDS < deadline)) || fail "apt cannot install ${missing[*]}" "correct what apt reports in the log, and try again"
+        if ((SECONDS >= deadline)); then
+            # Unless a package is incomplete, the programs may now be installed in another way.
+            [[ -n $(dpkg --audit) ]] || rm "$STATE/installing"
+            fail "apt cannot install ${missing[*]}" "correct what apt reports in the log, and try again"
+        fi
         sleep 10
     done
     rm "$STATE/installing"

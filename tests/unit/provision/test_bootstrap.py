@@ -262,6 +262,19 @@ def test_a_containerd_that_could_start_no_pod_is_refused(tmp_path, config, statu
     assert on_host(tmp_path, [], commands).returncode == status
 
 
+@pytest.mark.parametrize(("audit", "status"), [("", 0), ("half configured", FAILED)])
+def test_a_program_that_apt_could_not_install_may_be_installed_by_hand(tmp_path, audit, status):
+    commands = f"""
+        sleep() {{ ((SECONDS += $1)); }}
+        apt-get() {{ return 100; }}
+        dpkg() {{ echo {audit}; }}
+        (need nft:nftables) || true
+        nft() {{ :; }}
+        need nft:nftables
+    """
+    assert on_host(tmp_path, [], commands).returncode == status
+
+
 def test_the_error_of_a_script_has_its_problem_and_remedy(tmp_path):
     script = f". {SCRIPTS}/host.sh; echo noise >&2; fail problem remedy >&2"
     with pytest.raises(ProvisionError) as raised:
