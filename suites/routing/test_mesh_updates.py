@@ -85,11 +85,13 @@ def _check_updates(
 
 
 def _has_no_backends(trials: Sequence[LoadBalancingTrial], region: str) -> bool:
-    """Return whether not even a region's own nodes use its backends, as when nothing writes its EndpointSlices."""
-    own = [trial for trial in trials if trial.region == region]
-    if not own or any(trial.failed for trial in own):
-        return False
-    return not any(region in dict(trial.served_by) for trial in trials)
+    """Return whether not even a region's own nodes use its backends, as when nothing writes its EndpointSlices.
+
+    A node's failed connections do not matter if it reaches the region's pods directly, and the Service works on it.
+    """
+    own = (trial for trial in trials if trial.region == region and trial.served_by)
+    has_control = any(not trial.failed or region in trial.direct for trial in own)
+    return has_control and not any(region in dict(trial.served_by) for trial in trials)
 
 
 def _without_updates(plan: Plan, path: PathRef, why: Explanation) -> Finding:

@@ -112,6 +112,15 @@ def test_a_cluster_without_the_service_violates_nothing():
     assert mesh.verdict("NET-ROUTE-006").outcome is Outcome.INCONCLUSIVE
 
 
+@pytest.mark.parametrize("failing", [1, 2])
+def test_a_cluster_without_backends_violates_nothing_if_some_of_its_connections_fail(failing):
+    mesh = cilium(lacks=lambda _node, region: region == "westus")
+    own = [trial for trial in mesh.federation.balance if trial.region == "westus"]
+    trials = (replace(trial, failed=1) if trial in own[:failing] else trial for trial in mesh.federation.balance)
+    mesh.federation = replace(mesh.federation, balance=tuple(trials))
+    assert mesh.verdict("NET-ROUTE-006").outcome is Outcome.INCONCLUSIVE
+
+
 def test_a_stale_cilium_node_is_named():
     mesh = cilium()
     first, *others = mesh.federation.published_nodes
