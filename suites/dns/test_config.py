@@ -504,7 +504,8 @@ def _check_upstream_samples(plan: Plan, dns: Dns) -> Findings:
     for zone, samples in by_zone.items():
         violations, warnings = check_samples(plan, samples)
         found.warnings += warnings
-        unanswered = {qualify_name(sample.source) for sample in samples if sample.failures == sample.trials}
+        unanswered = {qualify_name(sample.source) for sample in samples}
+        unanswered -= {qualify_name(sample.source) for sample in samples if sample.failures < sample.trials}
         for finding in violations:
             if zone in faulty and finding.subject not in unanswered:
                 subject = Subject(finding.subject, RegionRef(zone))

@@ -119,6 +119,23 @@ def test_a_dead_node_whose_dns_pod_stays_ready_is_the_only_cause(run):
     assert reason in " ".join(" ".join(report["screen"]).split())
 
 
+def test_the_only_client_of_an_upstream_that_leads_to_a_broken_dns_pod_is_no_cause(run):
+    def keep_traffic_local(dns):
+        """As with `externalTrafficPolicy: Local`, each NodePort leads only to the DNS pod on its own node."""
+
+        def edited(sample):
+            if (sample.kind, sample.zone) != (SampleKind.UPSTREAM, "eastus"):
+                return sample
+            return replace(sample, rounds=((4, 4), (8, 8)) if "10.1.1.5:" in sample.target else ((0, 30),))
+
+        probed = (sample for sample in dns.samples if sample.source[1] != "crdb-westus-node2")
+        return replace(dns, samples=tuple(map(edited, probed)))
+
+    report = run("../drawn/azure-cilium/drop-udp-53-coredns-node-2", "NET-DNS", dns=keep_traffic_local)
+
+    assert [cause["requirement"] for cause in failing_causes(report)] == ["NET-DNS-012"]
+
+
 @pytest.mark.parametrize(("closed", "exit_code"), [(1, 1), (2, 0)], ids=["one-pod", "all-pods"])
 def test_a_dns_pod_without_tcp_is_named_if_another_has_it(run, closed, exit_code):
     targets = []
