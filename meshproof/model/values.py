@@ -297,9 +297,11 @@ def at_least(count: int, what: str) -> Notation:
 
 def _matching(pattern: str, what: str, advice: str) -> Notation:
     def check(value: Any) -> str:
+        matches = re.fullmatch(pattern, str(value))
         if not isinstance(value, str):
-            raise InvalidValueError(f"is not {what}", f'{advice}; quote it: "{value}"')
-        if not re.fullmatch(pattern, value):
+            quoting = f'quote it: "{value}"' if matches else "in quotes"  # YAML has read 1.30 as 1.3
+            raise InvalidValueError(f"is not {what}", f"{advice}; {quoting}")
+        if not matches:
             raise InvalidValueError(f"is not {what}", advice)
         return value
 
@@ -420,7 +422,7 @@ AwsAccount = Annotated[str, _matching(r"^\d{12}$", "an AWS account ID", "12 digi
 AzureSubscription = Annotated[
     str, _matching(r"^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$", "a subscription ID", "a lowercase UUID")
 ]
-KubernetesVersion = Annotated[str, _matching(r"^1\.\d+\.\d+$", "a version", "three numbers, like 1.34.3")]
+KubernetesVersion = Annotated[str, _matching(r"^1(\.(0|[1-9]\d*)){2}$", "a version", "three numbers, like 1.34.3")]
 Word = Annotated[str, Notation(_parse_word)]
 Port = Annotated[int, between(1, 65535)]
 Ports = Annotated[tuple[Port, ...], at_least(1, "port")]

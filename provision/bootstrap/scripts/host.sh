@@ -105,6 +105,7 @@ prepare() {
         download "$url" "$url.sha256" $STATE/cni.tgz
         mkdir -p /opt/cni/bin
         tar --no-same-owner -xf $STATE/cni.tgz -C /opt/cni/bin
+        sync /opt/cni/bin/*
         rm $STATE/cni.tgz
     fi
 }
@@ -112,14 +113,18 @@ prepare() {
 native_routing() {
     need nft:nftables
     write 644 /etc/meshproof/masquerade.nft <<<"$MASQUERADE"
+    # Debian's nftables.service flushes all tables whenever it is restarted or reloaded.
     write 644 /etc/systemd/system/pod-masquerade.service <<END
 [Unit]
 Description=SNAT for pod traffic that leaves the mesh
 After=nftables.service
+PartOf=nftables.service
+ReloadPropagatedFrom=nftables.service
 [Service]
 Type=oneshot
 RemainAfterExit=yes
 ExecStart=/usr/sbin/nft -f /etc/meshproof/masquerade.nft
+ExecReload=/usr/sbin/nft -f /etc/meshproof/masquerade.nft
 [Install]
 WantedBy=multi-user.target
 END

@@ -79,10 +79,11 @@ init() {
         hook pre-init
         kubeadm init --config "$STATE/kubeadm.yaml" --skip-token-print
         hook post-init
-        touch "$STATE/initialized"
+        write 644 "$STATE/initialized" </dev/null
     fi
+    local deadline=$((SECONDS + 300))
     until kubectl get --raw /readyz >/dev/null; do
-        ((SECONDS < 300)) || fail "the API server is not ready" "read 'journalctl --unit kubelet' on the host"
+        ((SECONDS < deadline)) || fail "the API server is not ready" "read 'journalctl --unit kubelet' on the host"
         sleep 2
     done
     kubectl create --validate=false -f - <<<"$TOKEN_SECRET" >/dev/null
