@@ -108,7 +108,7 @@ def answer_questions(
         stand_ins: the components that the environment simulates.
         outages: those of the run, for the worst RTO and the regions that were lost.
         measured: without it, the sentences have only the numbers of the plan.
-        database: its present state, which is the sentence about survival if something is down or unreachable.
+        database: its present state, which decides the answer about survival if something is down or unreachable.
         file: the environment file, as the next steps name it.
         whole_run: the command that repeats the run without filters.
     """
@@ -116,7 +116,7 @@ def answer_questions(
     evidence = {} if access is None else _describe_evidence(results, plan, access, measured)
     if database and not _is_incident(results, database, after_outages=bool(outages), has_failed=bool(blocking)):
         database = None
-    run = _Run(results, plan, evidence, stand_ins, outages, measured, database, file, whole_run)
+    run = _Run(results, plan, evidence, stand_ins, outages, measured, database, file, whole_run, bool(blocking))
     return tuple(_answer(_Basis.of(question, results, blocking), run) for question in results.questions)
 
 
@@ -155,6 +155,7 @@ class _Run:
     database: PresentState | None
     file: str
     whole_run: str
+    has_failed: bool
 
 
 @dataclass(frozen=True)
@@ -274,7 +275,10 @@ def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
     notes = list(_notes(basis, run))
     if run.database and basis.question.name == SURVIVAL and basis.essential:
         answer, sentence = _answer_in_incident(basis, run.database, sentence)
-        notes = ["waived" if basis.waived else "", _stand_in_note(basis.question, run.stand_ins)]
+        present = _lower_first(run.database.text)
+        notes = [present, "waived" if basis.waived else "", _stand_in_note(basis.question, run.stand_ins)]
+    elif run.has_failed and basis.stated:
+        sentence = _with_limits(sentence, basis, run)
     return AnswerEntry(
         question=basis.question.name,
         title=basis.question.title.replace("{ports}", _declared_ports(run.plan)),
@@ -288,15 +292,50 @@ def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
 
 
 def _answer_in_incident(basis: _Basis, database: PresentState, sentence: str) -> tuple[Answer, str]:
-    """Return the answer and its text for whether the database works now, which good placement does not show."""
+    """Say what one more loss would do now. That the replicas are well placed does not show that."""
     state = database.state
-    clauses = [database.summary, database.next_loss, database.canaries, database.time]
+    if state.quorum.holds is False:
+        return Answer.NO, "; ".join(filter(None, (database.headline, database.next_loss)))
     if basis.refuting and not state.fault and not state.losses:  # the violation says best what a loss would do
-        clauses[1] = sentence[0].lower() + sentence[1:]
-    text = "; ".join(filter(None, clauses))
-    if basis.refuting or state.quorum.holds is False:
+        return Answer.NO, sentence
+    text = database.next_loss or database.headline
+    text = text[0].upper() + text[1:]
+    if basis.refuting:
         return Answer.NO, text
     return (Answer.PARTLY if state.quorum.holds or basis.answer is Answer.YES else basis.answer), text
+
+
+def _with_limits(sentence: str, basis: _Basis, run: _Run) -> str:
+    """Put before a sentence what limits its claim. The screen of a failed run shows no notes."""
+    if basis.stated in basis.waived:
+        return f"Waived: {_lower_first(sentence)}"
+    if basis.stated not in basis.met:
+        return sentence
+    if nodes := _uncovered_nodes(run.results):
+        return f"Apart from {name_places(nodes)}, {_lower_first(sentence)}"
+    if basis.question.name == SURVIVAL and (exempt := database_of(run.plan).single_region):
+        sentence += f", apart from {format_list(exempt, limit=len(exempt))}"
+    reason = _reason_for_doubt(basis)
+    return f"{reason} {_lower_first(sentence)}" if reason else sentence
+
+
+def _reason_for_doubt(basis: _Basis) -> str:
+    """Return the words that precede a true sentence, if not everything about its question is in order."""
+    if basis.failed or basis.violated:
+        return "Despite a fault,"
+    row = basis.worst_undecided
+    if row is None:
+        return ""
+    if row.withheld:
+        return "Heavy tests were skipped, but"
+    if row.verdict is Outcome.INCONCLUSIVE:
+        return "Some tests had no result, but"
+    return "Predicted, not tested:" if row.requirement.outages else "Some tests did not run, but"
+
+
+def _lower_first(sentence: str) -> str:
+    """Return a sentence as a clause. An abbreviation, such as DNS, keeps its capitals."""
+    return sentence if sentence[:2].isupper() and sentence[1].isalpha() else sentence[0].lower() + sentence[1:]
 
 
 def _declared_ports(plan: Plan) -> str:
@@ -360,7 +399,7 @@ def _sentence_for_the_rest(template: str, places: Sequence[Place], run: _Run) ->
         return f"No fault was found in what could be checked without {name_places(places)}"
     fields = _sentence_fields(run, regions) | {"nodes": "The checked nodes"}
     sentence = template.format_map(fields)
-    return f"Apart from {name_places(places)}, {sentence[0].lower()}{sentence[1:]}"
+    return f"Apart from {name_places(places)}, {_lower_first(sentence)}"
 
 
 def _sentence_fields(run: _Run, regions: int) -> dict[str, str]:
@@ -417,7 +456,7 @@ def _notes(basis: _Basis, run: _Run) -> Iterator[str]:
     question = basis.question
     if basis.answer in (Answer.YES, Answer.PARTLY):
         yield run.evidence.get(question.name, "")
-    if basis.stated in basis.met and (nodes := _uncovered_nodes(run.results)):
+    if basis.stated in basis.met and not run.has_failed and (nodes := _uncovered_nodes(run.results)):
         yield f"not covering {name_places(nodes)}"
     if basis.stated and question.name == SURVIVAL:
         yield from _survival_scope(run.plan, run.outages)

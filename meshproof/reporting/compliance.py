@@ -193,6 +193,7 @@ def _data(report: Report) -> dict[str, Any]:
         "schema_version": 1,
         "summary": report.headline,
         "answers": _answers(report, fleet, outages) if fleet else (),
+        "database": report.database.text if report.database else "",
         "run": {
             "id": run.id,
             "start": run.started.isoformat(timespec="seconds"),

@@ -19,12 +19,12 @@ from meshproof.model.unreachable import lost_regions
 
 MAX_TABLES = 5
 _OWNER_NAMES = {"timeseries": "the DB Console's graphs"}
-TOLERATED = "its replicas tolerate one more loss"
+TOLERATED = "the replicas tolerate one more loss"
 
 
 @dataclass(frozen=True)
 class PresentState:
-    """The database at the end of a run. Each text but `summary` is a clause, or "".
+    """The database at the end of a run. `next_loss`, `canaries` and `time` are clauses, or "".
 
     Attributes:
         state: the assessment of the last reading.
@@ -42,14 +42,27 @@ class PresentState:
         return bool(self.failure or self.state.fault)
 
     @property
-    def summary(self) -> str:
-        """The quorum and the live members. It starts a sentence."""
+    def headline(self) -> str:
+        """A sentence about the quorum, or about why it is unknown."""
         if self.state.database:
-            return f"{_describe_quorum(self.state)}: {_describe_members(self.state)}"
+            return _describe_quorum(self.state)
         if self.failure:
-            pods = f": {self._ready_pods}" if self.state.listing.regions else ""
-            return f"The database's state is unknown, since {self.failure}{pods}"
-        return f"The database was not queried: {self._ready_pods}"
+            return f"The database's state is unknown, since {self.failure}"
+        return "The database was not queried"
+
+    @property
+    def summary(self) -> str:
+        """A sentence with the quorum and the live members."""
+        if self.state.database:
+            return f"{self.headline}: {_describe_members(self.state)}"
+        if self.failure and not self.state.listing.regions:
+            return self.headline
+        return f"{self.headline}: {self._ready_pods}"
+
+    @property
+    def text(self) -> str:
+        """The summary, followed by the results of the canaries and the time of the reading."""
+        return "; ".join(filter(None, (self.summary, self.canaries, self.time)))
 
     @property
     def next_loss(self) -> str:
@@ -216,7 +229,7 @@ def _name_targets(state: DatabaseState, losses: Iterable[Loss]) -> Iterator[str]
 
 
 def _name_effect(plan: Plan, units: Sequence[Placement]) -> str:
-    return "it" if has_system_range(units) else _name_tables(plan, units)
+    return "the database" if has_system_range(units) else _name_tables(plan, units)
 
 
 def _name_tables(plan: Plan, units: Sequence[Placement]) -> str:

@@ -375,6 +375,7 @@ class Compliance(_Model):
     schema_version: Literal[1]
     summary: str = Field(description="The gate result and the coverage, in one line.")
     answers: tuple[AnswerEntry, ...] = ()
+    database: str = Field(default="", description="Its quorum and live members at the end; empty if it was not read.")
     run: RunInfo
     gate: GateInfo
     waivers: tuple[WaiverEntry, ...]

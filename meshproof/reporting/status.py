@@ -64,6 +64,8 @@ def gate_error(compliance: Compliance) -> str | None:
 def run_properties(compliance: Compliance) -> dict[str, str]:
     """Return the result, the answers, the diagnosis, the waivers and the header as unescaped values by label."""
     properties = {"Result": compliance.summary}
+    if compliance.database and not compliance.passed:
+        properties["Database"] = compliance.database
     for entry in compliance.answers:
         details = "; ".join(filter(None, (entry.text, entry.step)))
         properties[entry.title] = f"{entry.answer.label}: {details}"

@@ -3,16 +3,14 @@
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
-from functools import partial
 from math import ceil
 from typing import NamedTuple
 
 from meshproof.model.formatting import escape_controls, format_list, grouped, pluralize
-from meshproof.model.layer import Layer
 from meshproof.model.verdict import Finding, Outcome, Verdict
 from meshproof.reporting.answers import SURVIVAL
 from meshproof.reporting.gate import WAIVER_LINE
-from meshproof.reporting.model import Answer, AnswerEntry, Compliance, RequirementEntry, RootCauseEntry, format_labels
+from meshproof.reporting.model import Answer, AnswerEntry, Compliance, RequirementEntry, RootCauseEntry
 
 SCREEN_COLUMNS = 120
 SCREEN_ROWS = 23
@@ -26,8 +24,6 @@ Markup = Callable[..., str]
 """Adds ANSI styles to a text, given as keyword arguments such as ``red=True``."""
 
 _INDENT = 14
-_SENTENCE_COLUMNS = 85
-"""The columns that the longest question and answer leave of `SCREEN_COLUMNS` for an answer's sentence."""
 
 _COLOURS = {"PASSED": "green", "INCOMPLETE": "yellow", "INTERRUPTED": "yellow", "FAILED": "red"}
 _ANSWER_COLOURS = {Answer.YES: "green", Answer.NO: "red", Answer.PARTLY: "yellow", Answer.NOT_TESTED: "yellow"}
@@ -61,9 +57,9 @@ class _Field(NamedTuple):
 def format_summary(compliance: Compliance, report: str, rerun: str, width: int, markup: Markup) -> list[str]:
     """Return the lines that end a run.
 
-    A failed run shows the answers, the result, what is broken, what to do and the report. One that passed starts with
-    the result and with what it did not test. Optional fields are omitted as far as `SCREEN_ROWS` requires. A narrower
-    terminal shows the same fields in more rows.
+    A failed run shows the answers, the result, the database's state, what is broken, what to do and the report. One
+    that passed starts with the result and with what it did not test. Optional fields are omitted as far as
+    `SCREEN_ROWS` requires; a cause or its advice is never cut. A narrower terminal shows the same fields in more rows.
 
     Args:
         compliance: the results.
@@ -75,11 +71,12 @@ def format_summary(compliance: Compliance, report: str, rerun: str, width: int, 
     details = _passed_fields(compliance) if compliance.passed else _failed_fields(compliance, rerun)
     fields = [*details, *_closing_fields(compliance)]
     answers = compliance.answers if compliance.has_results else ()
-    important = [field for field in fields if field.priority <= _Priority.HIGH]
-    screen = _make_room(_Screen(compliance, answers, report), important, partial(_shorten, passed=compliance.passed))
-    if not compliance.passed:
+    screen = _Screen(compliance, answers, report)
+    if compliance.passed:
+        screen = _make_room(screen, [field for field in fields if field.priority <= _Priority.HIGH])
+    else:
+        screen = screen._replace(answers=[_without_notes(answer) for answer in answers])
         essential = [field for field in fields if field.priority is _Priority.ALWAYS]
-        screen = _make_room(screen, essential, _cut_to_one_row)
         screen = screen._replace(has_blank_lines=screen.has_room(essential))
     return screen.lines(_select(fields, screen), width, markup)
 
@@ -117,33 +114,23 @@ def _plain(text: str, **_styles: bool) -> str:
     return text
 
 
-def _make_room(screen: _Screen, fields: Sequence[_Field], shorten: Callable[[AnswerEntry], AnswerEntry]) -> _Screen:
-    """Shorten one answer after another until the fields fit. An answer stays whole unless that saves a row."""
-    for answer in sorted(screen.answers, key=lambda answer: (answer.answer is Answer.YES, answer.question == SURVIVAL)):
+def _make_room(screen: _Screen, fields: Sequence[_Field]) -> _Screen:
+    """Shorten one yes after another to its notes, which limit its claim, until the fields fit."""
+    for answer in sorted(screen.answers, key=lambda entry: entry.question == SURVIVAL):
         if screen.has_room(fields):
             break
-        answers = [shorten(other) if other is answer else other for other in screen.answers]
-        shortened = screen._replace(answers=answers)
+        if answer.answer is not Answer.YES or not answer.notes:
+            continue
+        short = answer.model_copy(update={"figure": ""})
+        shortened = screen._replace(answers=[short if entry is answer else entry for entry in screen.answers])
         if shortened.rows(fields) < screen.rows(fields):
             screen = shortened
     return screen
 
 
-def _shorten(answer: AnswerEntry, *, passed: bool) -> AnswerEntry:
-    """Shorten a yes to its notes, which limit its claim. Any other answer keeps its sentence, which has the place."""
-    if not (answer.figure and answer.notes):
-        return answer
-    if answer.answer is Answer.YES:
-        return answer.model_copy(update={"figure": ""})
-    return answer if passed else answer.model_copy(update={"notes": ()})
-
-
-def _cut_to_one_row(answer: AnswerEntry) -> AnswerEntry:
-    """Cut an answer's sentence to one row, as the last resort. The quorum's caveats are never cut."""
-    if answer.question == SURVIVAL:
-        return answer
-    figure = textwrap.shorten(answer.figure, _SENTENCE_COLUMNS, placeholder=" ...", break_on_hyphens=False)
-    return answer.model_copy(update={"figure": figure})
+def _without_notes(answer: AnswerEntry) -> AnswerEntry:
+    """Leave to the report what an answer rests on. An answer without a sentence keeps the reason for that."""
+    return answer.model_copy(update={"notes": ()}) if answer.figure else answer
 
 
 def _select(fields: Sequence[_Field], screen: _Screen) -> list[_Field]:
@@ -224,12 +211,12 @@ def _passed_fields(compliance: Compliance) -> Iterator[_Field]:
 
 
 def _failed_fields(compliance: Compliance, rerun: str) -> Iterator[_Field]:
+    yield _Field("Database", [compliance.database], None)
     yield from _errors(compliance)
     yield _Field("Gate", [_gate_note(compliance)], 2)
     if compliance.has_failing_violation:
         yield from _causes(compliance)
-        yield _withheld(compliance)
-        yield from _inconclusive(compliance, _Priority.LOW)
+        yield from _obstacles(compliance)
     elif compliance.obstacles:
         yield from _inconclusive(compliance, _Priority.HIGH)
         yield from _untested(compliance, _Priority.HIGH)
@@ -239,12 +226,6 @@ def _failed_fields(compliance: Compliance, rerun: str) -> Iterator[_Field]:
         yield from _causes(compliance)
     if rerun:
         yield _Field("Rerun", [rerun], 0, _Priority.NORMAL)
-
-
-def _withheld(compliance: Compliance) -> _Field:
-    ids = [row.id for row in compliance.requirements if row.withheld]
-    items = [_group(ids, "no writes, bulk transfers or full port scans, to spare the database")] if ids else []
-    return _Field("Withheld", items, 1, _Priority.HIGH, "yellow")
 
 
 def _closing_fields(compliance: Compliance) -> Iterator[_Field]:
@@ -263,7 +244,7 @@ def _closing_fields(compliance: Compliance) -> Iterator[_Field]:
 
 def _errors(compliance: Compliance) -> Iterator[_Field]:
     errors = [compliance.run.problem] if compliance.run.problem else _empty_selection(compliance)
-    yield _Field("Error", _first(errors), 2, colour="red")
+    yield _Field("Error", _first(errors), None, colour="red")
     if not compliance.run.bugs:
         return
     first, *others = compliance.run.bugs
@@ -294,7 +275,7 @@ def _gate_note(compliance: Compliance) -> str:
         return ""
     if not compliance.has_failing_violation:
         return f"failed because it requires a verdict, and has none, for {format_list(gate.blocking)}"
-    if cause and cause.requirement in gate.blocking:
+    if cause and not {cause.requirement, *cause.explains}.isdisjoint(gate.blocking):
         return ""
     return f"failed because of {format_list(gate.blocking)}"
 
@@ -313,12 +294,12 @@ def _causes(compliance: Compliance) -> Iterator[_Field]:
         yield from _advisory(compliance, heading, first)
         priority, colour, also = _Priority.NORMAL, "yellow", "Also advisory"
     for heading, cause in others[:1]:
-        yield _Field(heading, [f"{cause.requirement}: {_what_is_wrong(cause)}"], 2, priority, colour)
+        yield _Field(heading, [f"{cause.requirement}: {_what_is_wrong(cause)}"], None, priority, colour)
         yield _advice(cause, _Priority.LOW)
     if rest := [cause.requirement for _, cause in others[1:]]:
         yield _Field("Other causes", [f"{format_list(rest)}; see the report"], 1, priority, colour)
     if violated:
-        yield _Field(also, [_first_violation(violated)], 1, priority, colour)
+        yield _Field(also, [_first_violation(violated)], None, priority, colour)
 
 
 def _what_is_wrong(cause: RootCauseEntry) -> str:
@@ -334,27 +315,32 @@ def _first_violation(rows: Sequence[RequirementEntry]) -> str:
 
 def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> Iterator[_Field]:
     row = compliance.requirement(cause.requirement)
-    yield _Field(heading, [cause.observed], 2, colour="red")
-    if row.advisory and cause.layer is Layer.AVAILABILITY and set(cause.explains) & set(compliance.gate.blocking):
-        yield _Field("  violates", [f"{row.id}; what depends on it fails the gate"], 2)
-    else:
-        yield _Field("  violates", [f"{row.id}; {row.gate}"], 2)
+    yield _Field(heading, [cause.observed], None, colour="red")
+    yield _Field("  also at", [_other_places(cause)], None, _Priority.HIGH)
+    if {row.id, *cause.explains}.isdisjoint(compliance.gate.blocking):
+        yield _Field("  violates", [f"{row.id}; {row.gate}"], None)
         yield _Field("  risk", [row.risk], None, _Priority.HIGH)
+    else:
+        yield _Field("  violates", [row.id])
     yield _Field(f"  {cause.text_label}", [cause.text], None)
-    yield _Field("  step", [cause.step_text], 2, _Priority.HIGH)
-    yield _Field("  traced", [compliance.traced(cause)], 3, _Priority.HIGH)
+    yield _Field("  setup step", [cause.step.value if cause.step else ""], None, _Priority.HIGH)
+    yield _Field("  traced", [compliance.traced(cause)], None, _Priority.HIGH)
     yield _advice(cause, _Priority.ALWAYS)
     # Unlike a command to confirm, another run is not read-only: it can inject an outage.
     if cause.confirm:
         commands = cause.confirm.splitlines()
         fits_two_rows = len(commands) == 1 and len(commands[0]) < 2 * SCREEN_COLUMNS - _INDENT
-        is_needed = fits_two_rows and not cause.fix  # it is a part of the next check
-        yield _Field("  confirm", commands, 0, _Priority.ALWAYS if is_needed else _Priority.NORMAL)
+        if fits_two_rows:  # without a fix, it is a part of the next check
+            yield _Field("  confirm", commands, 0, _Priority.NORMAL if cause.fix else _Priority.ALWAYS)
+        elif not cause.fix:
+            yield _Field("  confirm", commands, 0, _Priority.NORMAL)
     elif row.repeat:
         yield _Field("  run again", [row.repeat], 0, _Priority.NORMAL)
-    if effects := compliance.consequences(cause):
-        text = f"{format_labels(effect.label for effect in effects)}, in {_areas(compliance, effects)}"
-        yield _Field("  explains", [text], 1, _Priority.LOW)
+
+
+def _other_places(cause: RootCauseEntry) -> str:
+    """Name the second and the third place of a cause, and count the rest. `observed` begins with the first."""
+    return "; ".join(_first(cause.where[1:], SHOWN_ITEMS - 1))
 
 
 def _advice(cause: RootCauseEntry, priority: _Priority) -> _Field:
@@ -371,7 +357,7 @@ def _advice(cause: RootCauseEntry, priority: _Priority) -> _Field:
 
 def _advisory(compliance: Compliance, heading: str, cause: RootCauseEntry) -> Iterator[_Field]:
     row = compliance.requirement(cause.requirement)
-    yield _Field(heading, [f"{row.id}: {_what_is_wrong(cause)}"], 2, _Priority.NORMAL, "yellow")
+    yield _Field(heading, [f"{row.id}: {_what_is_wrong(cause)}"], None, _Priority.NORMAL, "yellow")
     if row.mark == "undecided":
         yield _Field("  gate", [row.gate], 2, _Priority.HIGH)
     yield _Field("  risk", [row.risk], None, _Priority.NORMAL)
@@ -388,12 +374,17 @@ def _areas(compliance: Compliance, rows: Sequence[RequirementEntry]) -> str:
     return format_list([first, *others])
 
 
-def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
-    """Yield the fields for what prevents observation, and for the other reasons of inconclusive requirements."""
+def _obstacles(compliance: Compliance) -> Iterator[_Field]:
+    """Yield what prevents the observation of a cluster or a node, and what to do about it."""
     by_advice = grouped((gap.advice, f"{gap.subject}: {gap.observed}") for gap in compliance.obstacles)
     for advice, items in by_advice.items():
         yield _Field("Not observed", _first(items), None, colour="red")
         yield _Field("  next step", [advice.text if advice else ""], None)
+
+
+def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
+    """Yield the fields for what prevents observation, and for the other reasons of inconclusive requirements."""
+    yield from _obstacles(compliance)
     rows = compliance.unaccounted
     reasons = grouped((row.reason, row.id) for row in rows if not row.unobserved)
     items = [_group(ids, reason) for reason, ids in reasons.items()]

@@ -208,5 +208,5 @@ def test_translated_destination_is_not_followed(trace):
     facts = trace(NftFilter(A.netns, translate), rule(A.netns, f"{REQUEST} drop"), to=(Place(""), address))
     assert list(format_trace(facts)) == [
         "request or reply dropped at an unknown hop; 192.0.2.9 is translated to another address (DNAT), which a trace "
-        "does not follow; from probes with a low TTL; not captured"
+        "does not follow; from probes with a low TTL"
     ]

@@ -6,7 +6,7 @@ crashed, and show a failure after a skipped subtest as skipped.
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from html import escape
 from pathlib import Path
 from uuid import NAMESPACE_URL, uuid5
@@ -61,8 +61,9 @@ def render_results(run: FinishedRun) -> dict[str, bytes]:
     }
     evidence = {row.id: row.evidence for row in run.compliance.requirements}
     logger = AllureMemoryLogger()  # its file logger picks random names, and a rebuilt report must have equal checksums
-    for position, result in enumerate(allure_tests(run.compliance)):
-        result.start, result.stop = result.start + position, result.stop + position  # Allure numbers tests by start
+    results = list(allure_tests(run.compliance))
+    _arrange(results, run.compliance)
+    for result in results:
         for record in evidence.get(result.fullName, ()):
             path = run.folder / record.path
             limit = (
@@ -78,6 +79,17 @@ def render_results(run: FinishedRun) -> dict[str, bytes]:
     for case in logger.test_cases:
         files[TEST_CASE_PATTERN.format(prefix=PREFIX + case["uuid"])] = json.dumps(case).encode()
     return files | dict(logger.attachments)
+
+
+def _arrange(results: Sequence[TestResult], compliance: Compliance) -> None:
+    """Move the tests in time. Allure numbers them by their starts, and takes their whole span as the run's duration."""
+    for position, result in enumerate(results):
+        result.start += position
+        result.stop += position
+    last = results[-1]
+    delay = max(0, int(compliance.run.end.timestamp() * 1000) - last.stop)
+    last.start += delay
+    last.stop += delay
 
 
 def remove_results(folder: Path) -> None:

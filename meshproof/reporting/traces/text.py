@@ -20,7 +20,7 @@ from meshproof.model.facts.trace import Trace, TracedFlow, TracedPacket
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Encapsulation
 from meshproof.model.subjects import NodeRef, Place, PodRef
-from meshproof.reporting.traces.ttl import NOT_CAPTURED, describe_error, describe_ttls
+from meshproof.reporting.traces.ttl import FROM_LOW_TTL, describe_error, describe_ttls
 
 _TUNNELS = {Encapsulation.IPIP: "IP-in-IP", Encapsulation.VXLAN: "VXLAN", Encapsulation.GENEVE: "Geneve"}
 _DIRECTIONS = {False: "request", True: "reply", None: "request or reply"}
@@ -65,7 +65,7 @@ def summarize_trace(trace: Trace, result: TraceResult) -> str:
     if result.changes and flow.target.node:  # SNAT is usual on the way out of the clusters
         parts.append(f"changed: {_describe_change(flow, result.changes[0])}")
     if trace.ttl:
-        parts.append(NOT_CAPTURED)
+        parts.append(FROM_LOW_TTL)
     return "; ".join(parts)
 
 

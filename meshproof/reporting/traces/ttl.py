@@ -9,7 +9,7 @@ from meshproof.model.facts.trace import FULL_TTL, ProbeRole, TtlProbe, TtlProbes
 from meshproof.model.formatting import grouped
 from meshproof.model.subjects import NodeRef
 
-NOT_CAPTURED = "from probes with a low TTL; not captured"
+FROM_LOW_TTL = "from probes with a low TTL"
 
 _UNREACHABLE = {0: "network unreachable", 1: "host unreachable", 3: "port unreachable"}
 _OUTCOMES = {ProbeOutcome.OPEN: "answered", ProbeOutcome.REFUSED: "reset", ProbeOutcome.PROHIBITED: "rejected"}

@@ -23,7 +23,7 @@ NO_RETURN = "a member that stops may not return until the root cause is fixed"
 
 @pytest.fixture
 def answer(tmp_path, fast_python):
-    """Return the word and the sentence for a recording, after edits of its folder facts/."""
+    """Return the word and "STATE | SENTENCE" for a recording, after edits of its folder facts/."""
 
     def answer(recording, *edits, exit_code=1):
         copy = shutil.copytree(recording, tmp_path / "recording", ignore=shutil.ignore_patterns("manifest.json"))
@@ -31,9 +31,11 @@ def answer(tmp_path, fast_python):
             edit(copy / "facts")
         report = replay(copy, "", tmp_path / "reports", exit_code)
         found = next(answer for answer in report["answers"] if answer["question"] == "survival")
-        assert found["figure"] in " ".join(" ".join(report["screen"]).split()), "it is never cut"
-        assert TOLERATED not in found["figure"]
-        return found["answer"], found["figure"]
+        screen = " ".join(" ".join(report["screen"]).split())
+        assert found["figure"] in screen, "it is never cut"
+        assert report["database"][1:] in screen, "a run that passes has it in the answer's notes"
+        assert TOLERATED not in found["figure"].lower()
+        return found["answer"], f"{report['database']} | {found['figure']}"
 
     return answer
 
@@ -50,7 +52,7 @@ def lose(regions, facts):
 def test_a_reading_from_before_the_loss_of_a_region_is_not_used(answer):
     assert answer(HERE / "lost-in-mid-run")[1] == (
         "The database's state is unknown, since it was last read before us-west-1 was lost: "
-        "2 of 3 pods are known to be Ready, in us-east-1 and us-east-2; no loss is known to be safe"
+        "2 of 3 pods are known to be Ready, in us-east-1 and us-east-2 | No loss is known to be safe"
     )
 
 
@@ -73,7 +75,7 @@ def test_a_last_reading_that_failed_replaces_the_first(answer):
         write_facts(facts / "last-reading.json", DatabaseReading(failure="it could not be read again"))
 
     word, sentence = answer(HEALTHY, fail, exit_code=0)
-    assert (word, sentence.partition(";")[0]) == (
+    assert (word, sentence.partition(" | ")[0]) == (
         "partly",
         "The database's state is unknown, since it could not be read again",
     )
@@ -84,17 +86,17 @@ def test_a_member_in_a_lost_region_is_not_live_whatever_a_stale_list_says(answer
         "no",
         "Seen from us-east-2, the database has no quorum: 1 of 3 members is live; "
         "us-east-1/cockroachdb-0 and us-west-1/cockroachdb-0 are down; "
-        "us-east-2/cockroachdb-0 is draining or not ready",
+        "us-east-2/cockroachdb-0 is draining or not ready | Seen from us-east-2, the database has no quorum",
     )
 
 
 @pytest.mark.parametrize(
     ("name", "exit_code", "reason"),
     [
-        ("aws-calico/down-kubelet-hangs", 1, f"cockroachdb-0 is on a node that is not Ready; *; {NO_RETURN}"),
+        ("aws-calico/down-kubelet-hangs", 1, f"cockroachdb-0 is on a node that is not Ready* | *; {NO_RETURN}"),
         ("aws-calico/down-coredns-image-missing", 1, NO_RETURN),
-        ("azure-cilium/down-cni-plugin-missing", 1, f"one more loss is not safe: {NO_RETURN}"),
-        ("aws-calico/down-api-server-refuses", 11, "one more loss is not safe: its members in us-east-1 cannot be"),
+        ("azure-cilium/down-cni-plugin-missing", 1, f"One more loss is not safe: {NO_RETURN}"),
+        ("aws-calico/down-api-server-refuses", 11, "One more loss is not safe: its members in us-east-1 cannot be"),
     ],
 )
 def test_what_stands_in_the_way_of_another_loss_is_named(answer, name, exit_code, reason):
@@ -111,4 +113,7 @@ def test_a_pod_that_stays_ready_on_a_dead_node_is_not_counted(answer):
         facts_file(facts, "database").unlink()
 
     _, sentence = answer(HEALTHY, partial(change, "inventory", Inventory, power_off), without_login, exit_code=11)
-    assert sentence == "The database was not queried: 2 of 3 pods are known to be Ready, in us-east-2 and us-west-1"
+    assert sentence == (
+        "The database was not queried: 2 of 3 pods are known to be Ready, in us-east-2 and us-west-1"
+        " | The database was not queried"
+    )

@@ -42,7 +42,9 @@ def test_the_causes_are_what_was_planted(recording, tmp_path, fast_python):
     report = replay(recording, "", tmp_path, exit_code)
 
     assert review_incident(fault, report) == (True, []), "\n".join(report["screen"])
-    assert not any(TOLERATED in answer["figure"] for answer in report["answers"]), "the guard refuses every outage"
+    assert not any(TOLERATED in answer["figure"].lower() for answer in report["answers"]), (
+        "the guard refuses every outage"
+    )
     page = (tmp_path / "latest/compliance.html").read_text(encoding="utf-8")
     if marks := [mark for start, mark in TOPOLOGY.items() if recording.name.startswith(start)]:
         assert re.findall(r'class="name">([✕?] .*)</text>', page) == marks

@@ -69,10 +69,10 @@ def test_half_of_the_regions_are_no_majority():
     ("change", "text"),
     [
         ({}, TOLERATED),
-        ({"lost": [REPLICA]}, "the loss of {} or {} would stop it"),
-        ({"nodes": (PRIMARY, STANDBY)}, "the loss of {} or {} would stop it"),
-        ({"silent": [REPLICA]}, "the loss of {} or {} may stop it"),
-        ({"detached": [REPLICA]}, "the loss of {} or {} as well would stop it"),
+        ({"lost": [REPLICA]}, "the loss of {} or {} would stop the database"),
+        ({"nodes": (PRIMARY, STANDBY)}, "the loss of {} or {} would stop the database"),
+        ({"silent": [REPLICA]}, "the loss of {} or {} may stop the database"),
+        ({"detached": [REPLICA]}, "the loss of {} or {} as well would stop the database"),
         ({"lost": [PRIMARY]}, ""),
     ],
 )

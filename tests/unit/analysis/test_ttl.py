@@ -93,7 +93,7 @@ def test_sender_of_an_error(text, tunnelled, summary, layer):
     facts = trace(text, tunnelled=tunnelled)
     first, *details = format_trace(facts)
     assert first.startswith(summary)
-    assert first.endswith("; from probes with a low TTL; not captured")
+    assert first.endswith("; from probes with a low TTL")
     assert details[0].startswith("  request, TTL 1 ")
     assert analyse_trace(facts).loss.layer == layer
 

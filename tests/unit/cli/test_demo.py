@@ -30,16 +30,15 @@ def test_names_the_rejected_route(tmp_path):
     assert "meant to fail" in lines[0]
     answer = [
         "FAILED: *",
+        "Database *has a quorum*members are live*",
         "Root cause *node-2 -> 192.168.64.128/26*no route",
-        "  violates *NET-ROUTE-008; fails the gate because *",
+        "  violates *NET-ROUTE-008",
         "  likely *filter*",
         "  traced *misrouted on node us-east-1-node-2",
         "  next check *",
         "  confirm *kubectl *",
     ]
-    pytest.LineMatcher(assert_fits_on_screen(result.stdout)).fnmatch_lines(
-        [*answer, "  explains *violated*", "Report *compliance.html"]
-    )
+    pytest.LineMatcher(assert_fits_on_screen(result.stdout)).fnmatch_lines([*answer, "Report *compliance.html"])
     assert "clustermesh" not in result.stdout
     report = json.loads((tmp_path / "latest" / "compliance.json").read_text())
     assert_stored_verdicts("demo", report)

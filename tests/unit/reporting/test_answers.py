@@ -1,8 +1,9 @@
 """The six answers follow from the verdicts, and a required one fails the gate if it goes untested."""
 
+import json
 import re
 from dataclasses import replace
-from datetime import date
+from datetime import date, timedelta
 from types import SimpleNamespace
 
 import pytest
@@ -292,3 +293,31 @@ def test_an_answer_says_what_it_rests_on(name, access, untested, evidence):
     run = results(*(row(requirement, Outcome.NOT_TESTED) for requirement in untested))
     notes = {question.question: question.notes for question in answer_questions(run, PLAN, access=access)}
     assert notes[name][0] == evidence
+
+
+@pytest.mark.parametrize(
+    ("name", "changed", "start"),
+    [
+        ("dns", [], "All 3 clusters"),
+        ("dns", [row("NET-DNS-005", Outcome.INCONCLUSIVE)], "Some tests had no result, but all 3 clusters"),
+        ("dns", [row("NET-DNS-005", Outcome.NOT_TESTED)], "Some tests did not run, but all 3 clusters"),
+        ("dns", [row("NET-DNS-001", Outcome.VIOLATED)], "Despite a fault, all 3 clusters"),
+        ("dns", [row("NET-DNS-006", Outcome.WAIVED)], "Waived: a database name"),
+        (
+            "survival",
+            [row(f"DB-SURV-00{number}", Outcome.NOT_TESTED) for number in (1, 2, 5)],
+            "Predicted, not tested: the data",
+        ),
+    ],
+)
+def test_in_a_failed_run_a_sentence_begins_with_its_limit(name, changed, start):
+    found = answer_questions(results(*changed), PLAN, blocking=["SEC-TLS-012"])
+    assert next(entry.figure for entry in found if entry.question == name).startswith(start)
+
+
+def test_the_allure_results_span_the_whole_run(tmp_path):
+    run = finished_run(tmp_path)
+    info = run.compliance.run.model_copy(update={"end": run.compliance.run.start + timedelta(minutes=4)})
+    files = render_results(replace(run, compliance=run.compliance.model_copy(update={"run": info})))
+    tests = [json.loads(content) for name, content in files.items() if name.endswith("-result.json")]
+    assert max(test["stop"] for test in tests) - min(test["start"] for test in tests) == 240_000

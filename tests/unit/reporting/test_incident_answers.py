@@ -84,7 +84,7 @@ def test_the_rest_is_claimed_only_with_evidence(facts, sentence):
             NodeRole.REPLICA,
             True,
             Answer.PARTLY,
-            "*a quorum in * and *: 2 of 3 members are live; * is down; *would stop it*",
+            "The loss of * would stop the database (* a quorum in * and *: 2 of 3 members are live; * is down*",
         ),
         (NodeRole.REPLICA, None, Answer.PARTLY, "*quorum is unknown: 2 of 3*"),
         (NodeRole.SYNCHRONOUS, True, Answer.NO, "*cannot commit, since there is no synchronous standby: 2 of 3*"),
@@ -98,7 +98,7 @@ def test_survival_says_whether_the_stand_in_works(lost, synchronous, word, patte
     run = results(row("DB-FORM-001", Outcome.VIOLATED))
     found = answer_questions(run, PLAN, database=PresentState(DatabaseState(PLAN, facts)))[4]
     assert found.answer is word
-    pytest.LineMatcher([found.figure]).fnmatch_lines([pattern])
+    pytest.LineMatcher([found.text]).fnmatch_lines([pattern])
 
 
 @pytest.mark.parametrize(("identifier", "is_named"), [("NET-ADDR-013", True), ("NET-ROUTE-005", False)])

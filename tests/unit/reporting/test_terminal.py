@@ -29,28 +29,47 @@ def test_the_summary_leaves_a_row_for_the_last_line_of_pytest(tmp_path, more):
     pytest.LineMatcher(lines).fnmatch_lines(["FAILED: 0 of *", "Root cause *", "  next check *", *others, "Report *"])
 
 
-def test_every_remedy_fits_beside_six_long_answers(tmp_path):
-    compliance = finished_run(tmp_path, {"SEC-TLS-012": "long words " * 100}).compliance
+def words(lines):
+    return " ".join(" ".join(lines).split())
+
+
+def test_every_remedy_fits_beside_a_long_cause(tmp_path):
+    compliance = finished_run(tmp_path, {"SEC-TLS-012": "long words " * 18}).compliance
+    compliance = compliance.model_copy(update={"database": "long words " * 18})
     for requirement in load_catalogue().requirements:
         remedy = f"{requirement.remedy} {max(requirement.cni_remedy.values(), key=len, default='')}"
         cause = compliance.root_cause.model_copy(update={"remedy": remedy, "text": "long words " * 18})
         lines = format_summary(compliance.model_copy(update={"root_cause": cause}), "report", "rerun", 120, plain)
         assert count_rows(lines) < ROWS, requirement.id
-        for answer in compliance.answers:
-            assert "; ".join(answer.notes) in " ".join(" ".join(lines).split())
 
 
 @pytest.mark.parametrize("remedy_rows", [1, 6, 10])
-def test_an_answer_that_fits_its_row_keeps_its_sentence(tmp_path, remedy_rows):
+def test_a_failed_run_shows_each_sentence_whole_and_leaves_its_notes_to_the_report(tmp_path, remedy_rows):
     compliance = finished_run(tmp_path, {"SEC-TLS-012": "expired"}).compliance
-    short, *others = (answer.model_copy(update={"notes": ("from probes",)}) for answer in compliance.answers)
-    short = short.model_copy(update={"figure": "All nodes have routes"})
-    others = [other.model_copy(update={"figure": "long words " * 10}) for other in others]
+    update = {"figure": "long words " * 10 + "end", "notes": ("from probes",)}
+    answers = [answer.model_copy(update=update) for answer in compliance.answers]
     cause = compliance.root_cause.model_copy(update={"remedy": "ten words " * 10 * remedy_rows})
-    compliance = compliance.model_copy(update={"answers": (short, *others), "root_cause": cause})
-    lines = format_summary(compliance, "report", "rerun", 120, plain)
-    assert count_rows(lines) < ROWS
-    assert lines[1].endswith("All nodes have routes (from probes)")
+    compliance = compliance.model_copy(update={"answers": answers, "root_cause": cause})
+    screen = words(format_summary(compliance, "report", "rerun", 120, plain))
+    assert (screen.count(update["figure"]), "from probes" in screen) == (len(answers), False)
+
+
+@pytest.mark.parametrize(("violated", "is_shown"), [("NET-POD-002", True), ("NET-ROUTE-004", False)])
+def test_a_failed_run_shows_the_state_of_the_database(tmp_path, violated, is_shown):
+    run = finished_run(tmp_path, {violated: "wrong"})
+    compliance = run.compliance.model_copy(update={"database": "It has a quorum"})
+    assert ("Database      It has a quorum" in format_summary(compliance, "report", "", 120, plain)) is is_shown
+    assert ("It has a quorum" in render_html(FinishedRun(run.folder, compliance))) is is_shown
+
+
+@pytest.mark.parametrize(
+    ("places", "expected"), [("a", []), ("abc", ["b; c"]), ("abcde", ["b; c; and 2 more in the report"])]
+)
+def test_three_places_of_a_cause_are_named(tmp_path, places, expected):
+    compliance = finished_run(tmp_path, {"NET-POD-002": "a: lost probes"}).compliance
+    cause = compliance.root_cause.model_copy(update={"where": tuple(places)})
+    lines = format_summary(compliance.model_copy(update={"root_cause": cause}), "report", "", 120, plain)
+    assert [line.removeprefix("  also at").strip() for line in lines if "also at" in line] == expected
 
 
 def test_a_narrow_terminal_shows_the_same(tmp_path):
@@ -76,7 +95,7 @@ def test_each_cause_appears_once_in_order(tmp_path):
         f"Root cause 2  {compliance.other_causes[0].requirement}: {compliance.other_causes[0].observed}",
         f"Other causes  {compliance.other_causes[1].requirement}; see the report",
     ]
-    assert "  violates    NET-POD-002; fails the gate because the run observed the failure" in lines
+    assert "  violates    NET-POD-002" in lines
 
 
 def test_a_violation_without_a_cause_says_what_is_wrong(tmp_path):
@@ -108,7 +127,7 @@ def test_the_answers_come_first(tmp_path):
     compliance = finished_run(tmp_path, {"NET-DNS-006": "NXDOMAIN"}).compliance
     pytest.LineMatcher(format_summary(compliance, "report", "", 120, plain)).fnmatch_lines(
         [
-            "Route exchange         yes  All 6 nodes have routes to the pods of both other clusters (from the *",
+            "Route exchange         yes  All 6 nodes have routes to the pods of both other clusters",
             "Cross-cluster DNS      no   A database name does not resolve correctly",
             "FAILED: *",
         ]
@@ -177,9 +196,9 @@ def test_a_run_that_passes_has_no_root_cause_and_nothing_to_rerun(tmp_path):
     assert [line for line in lines if line.startswith(("Root cause", "Rerun", "  run again"))] == []
 
 
-@pytest.mark.parametrize("field", ["text", "remedy"])
-def test_advice_is_never_cut_off(tmp_path, field):
+@pytest.mark.parametrize("field", ["observed", "text", "remedy"])
+def test_a_cause_or_its_advice_is_never_cut_off(tmp_path, field):
     advice = "Set this field. " * 60 + "Then restart."
     compliance = finished_run(tmp_path, {"NET-ROUTE-008": "no route"}).compliance
     compliance = compliance.model_copy(update={"root_cause": compliance.root_cause.model_copy(update={field: advice})})
-    assert advice in " ".join(" ".join(format_summary(compliance, "report", "", 80, plain)).split())
+    assert advice in words(format_summary(compliance, "report", "", 80, plain))

@@ -171,13 +171,13 @@ DEGRADED = DatabaseCondition("a node is dead", degraded=True, explained=True)
             (7,),
             0,
             "8 of 9 members are live; us-west-1/cockroachdb-0 is down",
-            "the loss of us-east-1 or us-east-2 would stop it",
+            "the loss of us-east-1 or us-east-2 would stop the database",
         ),
         (
             (1, 2, 3),
             0,
             "a quorum in us-east-2 and us-west-1: 6 of 9",
-            "us-east-2/cockroachdb-1 or us-west-1/cockroachdb-0 would stop it",
+            "us-east-2/cockroachdb-1 or us-west-1/cockroachdb-0 would stop the database",
         ),
         ((1, 4), 3, "no quorum for at least 3 ranges, also of the DB Console", ""),
         (

@@ -268,7 +268,7 @@ def test_exempt_data_is_named_for_the_next_loss():
 def test_a_partition_counts_for_the_next_loss():
     present = after(*STATES["a death and a partition"]).present()
     assert "connections fail between us-east-2 and us-west-1" in present.summary
-    assert present.next_loss.startswith("the loss of us-east-1/cockroachdb-0 or us-east-2 would stop it")
+    assert present.next_loss.startswith("the loss of us-east-1/cockroachdb-0 or us-east-2 would stop the database")
 
 
 @pytest.mark.parametrize(
