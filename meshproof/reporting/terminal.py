@@ -78,6 +78,8 @@ def format_summary(compliance: Compliance, report: str, rerun: str, width: int, 
         screen = screen._replace(answers=[_without_notes(answer) for answer in answers])
         essential = [field for field in fields if field.priority is _Priority.ALWAYS]
         screen = screen._replace(has_blank_lines=screen.has_room(essential))
+        if not screen.has_room(essential):
+            screen = screen._replace(answers=[answer for answer in screen.answers if answer.figure])
     return screen.lines(_select(fields, screen), width, markup)
 
 
@@ -201,7 +203,7 @@ def _first(items: Iterable[str], limit: int = SHOWN_ITEMS) -> list[str]:
 
 def _passed_fields(compliance: Compliance) -> Iterator[_Field]:
     yield from _untested(compliance, _Priority.ALWAYS)
-    yield from _inconclusive(compliance, _Priority.NORMAL)
+    yield from _inconclusive(compliance, compliance.unaccounted, _Priority.NORMAL)
     steps = grouped((answer.step, answer.title) for answer in compliance.answers if answer.unmet)
     items = [f"{format_list(titles, limit=1)}: {step}" for step, titles in steps.items()]
     yield _Field("Next step", items[:1], None)
@@ -216,12 +218,13 @@ def _failed_fields(compliance: Compliance, rerun: str) -> Iterator[_Field]:
     yield _Field("Gate", [_gate_note(compliance)], 2)
     if compliance.has_failing_violation:
         yield from _causes(compliance)
-        yield from _obstacles(compliance)
+        unrelated = [row for row in compliance.unaccounted if row.unobserved or row.unfinished]
+        yield from _inconclusive(compliance, unrelated, _Priority.LOW)
     elif compliance.obstacles:
-        yield from _inconclusive(compliance, _Priority.HIGH)
+        yield from _inconclusive(compliance, compliance.unaccounted, _Priority.HIGH)
         yield from _untested(compliance, _Priority.HIGH)
     else:
-        yield from _inconclusive(compliance, _Priority.HIGH)
+        yield from _inconclusive(compliance, compliance.unaccounted, _Priority.HIGH)
         yield from _untested(compliance, _Priority.HIGH)
         yield from _causes(compliance)
     if rerun:
@@ -374,18 +377,12 @@ def _areas(compliance: Compliance, rows: Sequence[RequirementEntry]) -> str:
     return format_list([first, *others])
 
 
-def _obstacles(compliance: Compliance) -> Iterator[_Field]:
-    """Yield what prevents the observation of a cluster or a node, and what to do about it."""
+def _inconclusive(compliance: Compliance, rows: Sequence[RequirementEntry], priority: _Priority) -> Iterator[_Field]:
+    """Yield the fields for what prevents observation, and for the other reasons of inconclusive requirements."""
     by_advice = grouped((gap.advice, f"{gap.subject}: {gap.observed}") for gap in compliance.obstacles)
     for advice, items in by_advice.items():
         yield _Field("Not observed", _first(items), None, colour="red")
         yield _Field("  next step", [advice.text if advice else ""], None)
-
-
-def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
-    """Yield the fields for what prevents observation, and for the other reasons of inconclusive requirements."""
-    yield from _obstacles(compliance)
-    rows = compliance.unaccounted
     reasons = grouped((row.reason, row.id) for row in rows if not row.unobserved)
     items = [_group(ids, reason) for reason, ids in reasons.items()]
     yield _Field("Inconclusive", _first(items, SHOWN_GROUPS), 2, priority, "yellow")
