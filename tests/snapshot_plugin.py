@@ -57,7 +57,7 @@ def format_findings(verdict):
 
 def format_verdict(verdict):
     """Return a heading, which the verdicts of a check share, and an entry of one or more lines."""
-    omitted = ["outcome", "expected", "remedy", "findings", "gaps", "warnings", "paths", "voided"]
+    omitted = ["outcome", "expected", "remedy", "findings", "gaps", "warnings", "paths", "lacks_reference"]
     for first in verdict.findings[:1]:
         omitted += ["observed"] if verdict.observed.startswith(f"{first.subject}: {first.observed}") else []
         omitted += ["cause"] if verdict.cause == first.cause else []

@@ -193,7 +193,7 @@ class Verdict:
         needs_all_outages: that feature is `--outages all`, without which the headline can still be PASSED.
         prerequisites: what a not-tested verdict needs, in the order in which to grant it. Reports group by the first.
         paths: what a control measured to work, from nodes to nodes. None are given if it measured whole regions.
-        voided: it would be violated, but for a gap in its reference data. So it does not hold apart from its gaps.
+        lacks_reference: it would be violated but for a gap in its reference data, so no part of it is known to hold.
     """
 
     outcome: Outcome
@@ -210,7 +210,7 @@ class Verdict:
     needs_all_outages: bool = False
     prerequisites: tuple[str, ...] = ()
     paths: tuple[Location, ...] = ()
-    voided: bool = False
+    lacks_reference: bool = False
 
     def __post_init__(self) -> None:
         VERDICT_USED.set(True)
@@ -265,7 +265,7 @@ def conclude(
     violated = tuple(sorted(violations, key=lambda finding: bool(finding.advisory)))
     missing = _as_findings(gaps)
     unread = _as_findings(reference_gaps)
-    voided = bool(unread and violated)
+    lacks_reference = bool(unread and violated)
     if unread:
         violated, missing = (), tuple(dict.fromkeys((*unread, *missing)))
     if violated:
@@ -298,7 +298,7 @@ def conclude(
             findings=missing,
             examined=examined,
             warnings=tuple(warnings),
-            voided=voided,
+            lacks_reference=lacks_reference,
         )
     observed = f"{examined}/{examined} {what} conform" + (f" ({measured})" if measured else "")
     return Verdict(
@@ -325,7 +325,7 @@ def with_findings(verdict: Verdict, violations: Iterable[Finding], gaps: Iterabl
         cause=verdict.cause if has_own_cause else None,
         warnings=verdict.warnings,
     )
-    return replace(concluded, voided=verdict.voided)
+    return replace(concluded, lacks_reference=verdict.lacks_reference)
 
 
 def _as_findings(gaps: Iterable[Finding | MissingFact]) -> tuple[Finding, ...]:

@@ -53,7 +53,7 @@ class CheckResult:
         started: False if the run ended before this check.
         ended: False if it did not start, or its worker was lost.
         prerequisites: as in `Verdict`.
-        voided: as in `Verdict`.
+        lacks_reference: as in `Verdict`.
         violations: all findings of a violated verdict that are not gaps.
         decisions: the distinct decisions of all its findings.
         supplementary: the other checks of its requirement suffice without it.
@@ -87,7 +87,7 @@ class CheckResult:
     violations: tuple[LocatedFinding, ...] = ()
     decisions: tuple[Decision, ...] = ()
     supplementary: bool = False
-    voided: bool = False
+    lacks_reference: bool = False
 
     @classmethod
     def of(cls, nodeid: str, requirement: str, verdict: Verdict) -> Self:
@@ -115,7 +115,7 @@ class CheckResult:
             prerequisites=verdict.prerequisites,
             violations=tuple(LocatedFinding(finding, locate(finding.subject)) for finding in verdict.violations),
             decisions=verdict.decisions,
-            voided=verdict.voided,
+            lacks_reference=verdict.lacks_reference,
         )
 
     def decisions_in(self, requirement: Requirement) -> tuple[Decision, ...]:

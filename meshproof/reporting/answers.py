@@ -235,7 +235,7 @@ def _unverified_places(row: RequirementResult, results: RunResults) -> list[Plac
         return []
     decided = (Outcome.MET, Outcome.NOT_APPLICABLE)
     checks = [check for check in row.checks if check.verdict not in decided and not check.is_omitted]
-    if not all(check.examined and check.locations and not check.voided for check in checks):
+    if not all(check.examined and check.locations and not check.lacks_reference for check in checks):
         return []
     gaps = [location for check in checks for location in check.locations]
     down = [place for place in _down_places(results.rows) if any(involves(gap, [place]) for gap in gaps)]

@@ -17,7 +17,7 @@ from uuid import UUID, uuid4
 
 from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import CrossRegionRead
-from meshproof.model.facts.gap import Repetition
+from meshproof.model.facts.gap import Confirmation
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.session import SqlSession
 
@@ -106,11 +106,11 @@ def _repeat(first: CrossRegionRead, connect: Callable[[str], SqlSession]) -> Cro
         try:
             sessions = {region: stack.enter_context(closing(connect(region))) for region in pair}
         except DatabaseError as error:
-            return replace(first, detail="not repeated", code="", repetition=Repetition(first.detail, str(error)))
+            return replace(first, detail="not repeated", code="", repetition=Confirmation(first.detail, str(error)))
         if not (control := _probe_row(*pair, sessions, CONTROL_BYTES)).seen:
             failure = f"a small row: {control.detail or 'missing'}"
-            return replace(first, detail="not repeated", code="", repetition=Repetition(first.detail, failure))
-        return replace(_probe_row(*pair, sessions, ROW_BYTES), repetition=Repetition(first.detail))
+            return replace(first, detail="not repeated", code="", repetition=Confirmation(first.detail, failure))
+        return replace(_probe_row(*pair, sessions, ROW_BYTES), repetition=Confirmation(first.detail))
 
 
 def _probe_row(source: str, target: str, sessions: Mapping[str, SqlSession], size: int) -> CrossRegionRead:

@@ -62,7 +62,7 @@ class Clusters:
         policies: returns the family `policies` if the run has gathered it already.
         reachability: waits for the family `reachability`, and returns it if the run gathers it.
         database_condition: waits for the run's decision. Call it before writes, bulk transfers and full port scans.
-        port_scan_width: a value of `SweepWidth`.
+        port_scan_width: a value of `ScanWidth`.
         deadline: the `time.monotonic` after which no server is waited for; see `RequestPolicy`.
         known_to_respond: other clients have reached the servers, so they are waited for from the first request on.
         before_delete: see `Cluster`.

@@ -627,7 +627,7 @@ def _resolv_conf_upstreams(subject: str, forward: Forward, owner: str) -> Iterat
             yield Finding(subject, f"addresses of {owner}", f"also forwarded to {upstream.file}")
 
 
-@requirement("NET-DNS-014", skip_if=[_NO_SERVERS], refutes_without=["disruption"])
+@requirement("NET-DNS-014", skip_if=[_NO_SERVERS], optional_facts=["disruption"])
 def test_servers_and_upstreams_are_redundant(plan: Plan, dns: Dns) -> Verdict:
     """Verify that neither the upstreams nor the DNS servers depend on a single node (NET-DNS-014)."""
     found = Findings(gaps=_config_gaps(plan, dns, "frontends", "servers") + _unread_imports(dns))
@@ -699,7 +699,7 @@ def _servers_on_too_few_nodes(plan: Plan, dns: Dns) -> Iterator[Finding]:
             )
 
 
-@requirement("NET-DNS-011", skip_if=[_NO_SERVERS, _NO_FORWARDING], refutes_without=["disruption"])
+@requirement("NET-DNS-011", skip_if=[_NO_SERVERS, _NO_FORWARDING], optional_facts=["disruption"])
 def test_caches_expire_within_budget(plan: Plan, dns: Dns) -> Verdict:
     """Verify that cached records expire within the DNS change budget (NET-DNS-011)."""
     corefiles, limit = server_corefiles(dns), plan.budgets.dns_change.total_seconds()

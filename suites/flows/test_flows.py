@@ -33,7 +33,7 @@ def _unlike_sender(state: str, fleet: Fleet, policies: Policies) -> Verdict | No
 
 
 @requirement(
-    "NET-FLOW-001", refutes_without=["flows"], skip_if=[_NO_OPEN_FLOW], predicted_skip=partial(_unlike_sender, "open")
+    "NET-FLOW-001", optional_facts=["flows"], skip_if=[_NO_OPEN_FLOW], predicted_skip=partial(_unlike_sender, "open")
 )
 def test_open_flows_connect(plan: Plan, flows: Flows, policies: Policies) -> Verdict:
     return _evaluate(plan, flows, policies, "open")

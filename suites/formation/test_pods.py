@@ -98,7 +98,7 @@ OFFICIAL_IMAGE = "cockroachdb/cockroach"
 """The vendor's image repository. All its release tags start with "v"."""
 
 
-@requirement("DB-FORM-004", refutes_without=["database"])
+@requirement("DB-FORM-004", optional_facts=["database"])
 def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, database: Database) -> Verdict:
     """Verify that every region has the planned number of Ready pods, with passing health checks and durable stores."""
     regions = _regions_with_listed_pods(plan, workloads)
@@ -586,7 +586,7 @@ def _gib(size: int | None) -> str:
     return "no size" if size is None else f"{size / GIB:g} GiB"
 
 
-@requirement("DB-FORM-009", needs=["database-workload"], refutes_without=["database"])
+@requirement("DB-FORM-009", needs=["database-workload"], optional_facts=["database"])
 def test_all_nodes_run_one_version(plan: Plan, database: Database, workloads: Workloads) -> Verdict:
     """Verify node versions and image tags."""
     versions = grouped((node.version, node) for node in current_nodes(plan, database) if node.version)

@@ -121,7 +121,7 @@ def _decided_by_capture(fleet: Fleet) -> Verdict | None:
 @requirement(
     "NET-MTU-004",
     skip_if=[skips.NO_ENCAPSULATION, skips.ENCRYPTED, _decided_by_capture],
-    refutes_without=["reachability", "mtu"],
+    optional_facts=["reachability", "mtu"],
 )
 def test_tunnel_hides_the_routers(
     plan: Plan, fleet: Fleet, inventory: Inventory, addressing: Addressing, reachability: ReachabilityMatrix, mtu: Mtu

@@ -37,7 +37,7 @@ from meshproof.suites import skips
 
 
 @requirement(
-    "NET-POL-005", needs=["policy"], refutes_without=["enforcement", "policy"], predicted_skip=skips.no_database_sender
+    "NET-POL-005", needs=["policy"], optional_facts=["enforcement", "policy"], predicted_skip=skips.no_database_sender
 )
 def test_database_pods_reach_peers_and_dependencies(
     plan: Plan, policies: Policies, enforcement: Enforcement
@@ -129,7 +129,7 @@ def _ambient_mode_remarks(plan: Plan, policies: Policies) -> Iterator[str]:
 
 
 @requirement(
-    "NET-POL-009", needs=["policy"], refutes_without=["enforcement", "policy"], predicted_skip=skips.no_database_sender
+    "NET-POL-009", needs=["policy"], optional_facts=["enforcement", "policy"], predicted_skip=skips.no_database_sender
 )
 def test_database_pods_reach_dns(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that database pods reach their cluster DNS over UDP and TCP (NET-POL-009)."""
@@ -179,7 +179,7 @@ def _no_client_sender(fleet: Fleet, policies: Policies) -> Verdict | None:
 @requirement(
     "NET-POL-012",
     needs=["policy"],
-    refutes_without=["enforcement"],
+    optional_facts=["enforcement"],
     skip_if=[_no_clients],
     predicted_skip=_no_client_sender,
 )

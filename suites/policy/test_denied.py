@@ -42,7 +42,7 @@ _NO_LISTENERS = "UDP and SCTP denials follow from the policy objects; to probe t
 _INGRESS_ONLY = skips.not_applicable_if(lambda plan: intent_of(plan).ingress_only, "the file sets policy.ingress_only")
 
 
-@requirement("NET-POL-007", needs=["policy"], refutes_without=["enforcement"], predicted_skip=skips.no_database_sender)
+@requirement("NET-POL-007", needs=["policy"], optional_facts=["enforcement"], predicted_skip=skips.no_database_sender)
 def test_undeclared_ports_are_denied(
     plan: Plan, policies: Policies, enforcement: Enforcement, evidence: Evidence
 ) -> Verdict:
@@ -100,7 +100,7 @@ def _required_between_database_pods(plan: Plan, without_listeners: set[str]) -> 
     }
 
 
-@requirement("NET-POL-011", needs=["policy"], refutes_without=["enforcement"])
+@requirement("NET-POL-011", needs=["policy"], optional_facts=["enforcement"])
 def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that ingress to database pods is limited to the declared roles and ports (NET-POL-011)."""
     excess, unknown = remainder_findings(plan, policies, enforcement, Direction.INGRESS)
@@ -158,7 +158,7 @@ def _required_from_pods_without_role(plan: Plan) -> dict[Hashable, str]:
 @requirement(
     "NET-POL-013",
     needs=["policy"],
-    refutes_without=["enforcement"],
+    optional_facts=["enforcement"],
     skip_if=[_INGRESS_ONLY],
     predicted_skip=skips.no_database_sender,
 )

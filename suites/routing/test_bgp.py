@@ -57,7 +57,7 @@ _REFLECTORS = Correction(SetupStep.ROUTE_REFLECTORS)
 _COMPARE_AS = NextCheck("Compare `regions[].as_number` in the environment file with the ASNs of both ends.")
 
 
-@requirement("NET-ROUTE-002", skip_if=[_FULL_MESH], refutes_without=["routing"])
+@requirement("NET-ROUTE-002", skip_if=[_FULL_MESH], optional_facts=["routing"])
 def test_full_mesh_is_disabled(plan: Plan, configuration: MeshConfiguration, routing: Routing) -> Verdict:
     """Verify that Calico's node-to-node mesh is disabled (NET-ROUTE-002)."""
     identities = {identity.region: identity for identity in configuration.identities}

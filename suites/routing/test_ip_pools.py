@@ -201,7 +201,7 @@ def _check_extra_pools(plan: Plan, unplanned: Sequence[AddressPool]) -> Findings
     return found
 
 
-@requirement("NET-ROUTE-014", skip_if=[_NO_POOLS, _NO_REMOTE_POOLS], refutes_without=["probe-traffic"])
+@requirement("NET-ROUTE-014", skip_if=[_NO_POOLS, _NO_REMOTE_POOLS], optional_facts=["probe-traffic"])
 def test_only_local_pools_masquerade(plan: Plan, addressing: Addressing) -> Verdict:
     """Verify that only local IP pools have natOutgoing, and that remote pod CIDRs are exempt (NET-ROUTE-014)."""
     planned = {region.name for region in plan.regions}
@@ -255,7 +255,7 @@ def _masqueraded_pod_cidrs(plan: Plan, addressing: Addressing) -> list[Finding]:
     return findings
 
 
-@requirement("NET-ROUTE-014", needs=["cilium"], refutes_without=["reachability", "probe-traffic"])
+@requirement("NET-ROUTE-014", needs=["cilium"], optional_facts=["reachability", "probe-traffic"])
 def test_traffic_between_clusters_is_not_masqueraded(
     plan: Plan, components: Components, reachability: ReachabilityMatrix
 ) -> Verdict:
@@ -339,7 +339,7 @@ def _translated_sources(reachability: ReachabilityMatrix) -> Iterator[Finding]:
             )
 
 
-@requirement("NET-ROUTE-015", needs=["bgp"], skip_if=[skips.NO_ENCAPSULATION], refutes_without=["forwarding"])
+@requirement("NET-ROUTE-015", needs=["bgp"], skip_if=[skips.NO_ENCAPSULATION], optional_facts=["forwarding"])
 def test_tunnels_are_accepted_from_remote_nodes_only(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, forwarding: Forwarding
 ) -> Verdict:

@@ -146,7 +146,7 @@ def _stale_routes(fib: "_Fib") -> list[Finding]:
     return fib.findings(fib.stale_routes(), expected, "the route is stale", fib.next_hop_layer)
 
 
-@requirement("NET-ROUTE-011", needs=["node-probes"], refutes_without=["forwarding", "routing", "node-probes"])
+@requirement("NET-ROUTE-011", needs=["node-probes"], optional_facts=["forwarding", "routing", "node-probes"])
 def test_nodes_have_routes_to_remote_services(
     plan: Plan,
     inventory: Inventory,

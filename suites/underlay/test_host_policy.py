@@ -38,7 +38,7 @@ from meshproof.suites import skips
     needs=["bgp", "probe-pods"],
     supplementary=True,
     skip_if=[skips.ENCRYPTED, skips.NO_ENCAPSULATION],
-    refutes_without=["probe-pods"],
+    optional_facts=["probe-pods"],
 )
 def test_host_policy_allows_tunnel(plan: Plan, inventory: Inventory, policies: Policies) -> Verdict:
     """Verify that no pre-DNAT or untracked policy denies tunnel packets between two nodes (NET-UNDR-010)."""

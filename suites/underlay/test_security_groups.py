@@ -59,7 +59,7 @@ _NO_OUTER_PACKETS = skips.not_applicable_if(
     needs=["cloud-network"],
     supplementary=True,
     skip_if=[skips.NO_PROBE_TRAFFIC],
-    refutes_without=["node-probes", "probe-traffic"],
+    optional_facts=["node-probes", "probe-traffic"],
 )
 def test_security_groups_allow_ping(plan: Plan, inventory: Inventory, node_networks: CloudNetworks) -> Verdict:
     """Verify that security groups allow ICMP echo requests from remote nodes (NET-UNDR-006)."""
@@ -77,7 +77,7 @@ def test_security_groups_allow_ping(plan: Plan, inventory: Inventory, node_netwo
     needs=["cloud-network", "node-probes"],
     supplementary=True,
     skip_if=[_NO_TUNNEL],
-    refutes_without=["node-probes"],
+    optional_facts=["node-probes"],
 )
 def test_security_groups_allow_tunnel(plan: Plan, inventory: Inventory, node_networks: CloudNetworks) -> Verdict:
     """Verify that security groups allow tunnel or natively routed pod traffic from all regions (NET-UNDR-010)."""
@@ -97,7 +97,7 @@ def test_security_groups_allow_tunnel(plan: Plan, inventory: Inventory, node_net
     needs=["cloud-network", "node-probes"],
     supplementary=True,
     skip_if=[skip_port_checks],
-    refutes_without=["routing", "node-probes"],
+    optional_facts=["routing", "node-probes"],
 )
 def test_security_groups_allow_required_ports(
     plan: Plan, inventory: Inventory, node_networks: CloudNetworks, routing: Routing
@@ -128,7 +128,7 @@ def test_security_groups_allow_required_ports(
     needs=["cloud-network"],
     supplementary=True,
     skip_if=[_NO_OUTER_PACKETS, skips.NO_PROBE_TRAFFIC],
-    refutes_without=["probe-traffic"],
+    optional_facts=["probe-traffic"],
 )
 def test_security_groups_allow_pmtu_discovery(
     plan: Plan, inventory: Inventory, node_networks: CloudNetworks

@@ -124,12 +124,12 @@ def test_join_lists_need_no_certificate_and_no_pod():
 
 
 @pytest.mark.parametrize(
-    "check", [check for check in CHECKS if "refutes_without" in check.marks], ids=lambda check: check.function.__name__
+    "check", [check for check in CHECKS if "optional_facts" in check.marks], ids=lambda check: check.function.__name__
 )
 def test_a_check_does_without_what_it_names(check):
     """A run would take an exception for the absence of a violation."""
     needs = {capability.value for capability in check.needs | CATALOGUE.get(check.requirement).needs}
-    assert set(check.marks["refutes_without"]) <= check.families | needs
+    assert set(check.marks["optional_facts"]) <= check.families | needs
     inputs = vars(healthy()) | {"plan": healthy().fleet.plan, "evidence": MagicMock()}
-    inputs |= {name: empty_facts(name) for name in check.refutes_without}
+    inputs |= {name: empty_facts(name) for name in check.optional_facts}
     assert not call_check(check.function, inputs.get).violations

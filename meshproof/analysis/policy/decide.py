@@ -12,7 +12,6 @@ from meshproof.analysis.policy.identity import Identities
 from meshproof.analysis.policy.kubernetes import KubernetesEngine, parse_pod_selection
 from meshproof.analysis.policy.model import (
     DeadRule,
-    Decision,
     Direction,
     DirectionDecision,
     Endpoint,
@@ -21,6 +20,7 @@ from meshproof.analysis.policy.model import (
     FieldPath,
     Flow,
     Policy,
+    PolicyDecision,
     PolicySnapshot,
     UnmodelledPolicy,
 )
@@ -39,9 +39,9 @@ class Evaluator:
         self.snapshot = snapshot
         self.engine = _create_engine(snapshot)
 
-    def decide(self, flow: Flow) -> Decision:
+    def decide(self, flow: Flow) -> PolicyDecision:
         """Evaluate egress at the source and ingress at the target."""
-        return Decision(
+        return PolicyDecision(
             egress=self.decide_direction(flow, Direction.EGRESS), ingress=self.decide_direction(flow, Direction.INGRESS)
         )
 

@@ -366,7 +366,7 @@ class DirectionDecision:
 
 
 @dataclass(frozen=True)
-class Decision:
+class PolicyDecision:
     """The egress and ingress decisions for a flow."""
 
     egress: DirectionDecision

@@ -10,7 +10,7 @@ from datetime import datetime
 from enum import Enum
 from typing import Self
 
-from meshproof.model.facts.gap import FactFamily, Gap, Repetition
+from meshproof.model.facts.gap import Confirmation, FactFamily, Gap
 
 COCKROACHDB, POSTGRESQL = "cockroachdb", "postgresql"
 """Engine names. PostgreSQL with Patroni and etcd is the lab's stand-in for CockroachDB."""
@@ -267,7 +267,7 @@ class CrossRegionRead:
     latency: float | None = None
     detail: str = ""
     size: int = 0
-    repetition: Repetition | None = None
+    repetition: Confirmation | None = None
     code: str = ""
 
 

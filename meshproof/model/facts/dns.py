@@ -5,7 +5,7 @@ from enum import Enum
 from ipaddress import IPv4Address
 
 from meshproof.model.availability import Down
-from meshproof.model.facts.gap import FactFamily, Gap, Repetition
+from meshproof.model.facts.gap import Confirmation, FactFamily, Gap
 from meshproof.model.facts.quality import ServicePropagation, ServiceSample
 from meshproof.model.facts.reachability import ProbeEndpoint, ProbeOutcome, ProbeProtocol
 
@@ -159,7 +159,7 @@ class DnsResponse:
     truncated: bool = False
     detail: str = ""
     port: int = 53
-    repetition: Repetition | None = None
+    repetition: Confirmation | None = None
 
 
 @dataclass(frozen=True)

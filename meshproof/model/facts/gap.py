@@ -128,8 +128,8 @@ def select_gaps(gaps: Iterable[Gap], *parts: str) -> list[Gap]:
 
 
 @dataclass(frozen=True)
-class Repetition:
-    """Marks an observation as the second one, taken beside a control because the first had failed.
+class Confirmation:
+    """The mark of a second observation, taken beside a control because the first had failed.
 
     A failure is confirmed only if it repeats while the control passes. Verdicts report both observations, so that an
     intermittent fault remains visible.

@@ -312,7 +312,7 @@ MAX_SCAN_LOSS = 0.005
 """The tolerated probability that a scan misses a port. One lost control of a full scan exceeds it."""
 
 
-class SweepWidth(str, Enum):
+class ScanWidth(str, Enum):
     """The value of `--port-scan`: how many TCP ports are scanned."""
 
     NONE = "none"
@@ -325,7 +325,7 @@ class SweepWidth(str, Enum):
 
 
 @dataclass(frozen=True)
-class PortSweep:
+class PortScan:
     """A port scan of one target from one source.
 
     Attributes:
@@ -404,7 +404,7 @@ class Enforcement(FactFamily):
 
     participants: tuple[Participant, ...]
     trials: tuple[FlowTrial, ...]
-    sweeps: tuple[PortSweep, ...] = ()
+    sweeps: tuple[PortScan, ...] = ()
     gaps: tuple[Gap, ...] = ()
     ipv6: tuple[str, ...] | None = None
     witnesses: tuple[WitnessProbe, ...] = ()

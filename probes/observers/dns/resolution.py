@@ -43,7 +43,7 @@ from meshproof.model.facts import (
     ServiceSample,
 )
 from meshproof.model.facts.dns import PodDnsSpec
-from meshproof.model.facts.gap import Repetition
+from meshproof.model.facts.gap import Confirmation
 from meshproof.model.fleet import Capability, VantageKind
 from meshproof.model.formatting import NodeKey
 from meshproof.model.network_use import NetworkUse
@@ -556,7 +556,7 @@ def query_with_retry(
         control, *repeated = send([queries[index] for index in (0, *pending)])
         control_failure = "" if control.code and not is_late(control) else f"a local name: {_timing(control)}"
         for index, response in zip(pending, repeated, strict=True):
-            responses[index] = replace(response, repetition=Repetition(_timing(first[index]), control_failure))
+            responses[index] = replace(response, repetition=Confirmation(_timing(first[index]), control_failure))
         if is_late(control):
             pending = [index for index in pending if has_failed(responses[index])]
         else:

@@ -29,7 +29,7 @@ from meshproof.probes.observers.policy.ingress_scan import no_role_sources, prob
 from meshproof.probes.observers.policy.matrix import FlowMatrix, nodes_with_sctp
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.observers.policy.pods import PolicyPod, deployed_test_pods, listen_in_new_pod
-from meshproof.probes.observers.policy.port_scan import SweepResults, sweep_ports
+from meshproof.probes.observers.policy.port_scan import ScanResults, sweep_ports
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.observers.policy.propagation import new_pod_flows, probe_relabelling
 from meshproof.probes.observers.policy.scan_budget import ScanBudget, read_scan_budget
@@ -160,7 +160,7 @@ def _measure_flows(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows:
     return replace(sent, trials=(*sent.trials, *kept))
 
 
-def _with_scans(facts: Enforcement, scans: SweepResults) -> Enforcement:
+def _with_scans(facts: Enforcement, scans: ScanResults) -> Enforcement:
     return replace(facts, sweeps=(*facts.sweeps, *scans.sweeps), gaps=(*facts.gaps, *scans.gaps))
 
 

@@ -13,8 +13,8 @@ from meshproof.analysis.policy.model import Direction
 from meshproof.analysis.policy.probe_policies import undeclared_port
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
-from meshproof.model.facts import Gap, PeerKind, PortSweep, ProbeOutcome
-from meshproof.model.facts.policy import INGRESS_SCANS, SweepWidth
+from meshproof.model.facts import Gap, PeerKind, PortScan, ProbeOutcome
+from meshproof.model.facts.policy import INGRESS_SCANS, ScanWidth
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import DATABASE
 from meshproof.probes.messages import PortScanResult
@@ -25,7 +25,7 @@ from meshproof.probes.observers.policy.port_scan import (
     RATE,
     TCP_SAMPLE,
     TIMEOUT_S,
-    SweepResults,
+    ScanResults,
     begin_scans,
     is_conclusive,
     kept_scans,
@@ -57,15 +57,13 @@ class _Scan:
     limited_by: str
 
 
-def scan_ingress(
-    clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget, sources: Mapping[int, int]
-) -> SweepResults:
+def scan_ingress(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget, sources: Mapping[int, int]) -> ScanResults:
     """Scan each pod between positive controls. A source scans one pod at a time. Errors become gaps.
 
     `sources` maps the index of each target to that of the pod that scans it.
     """
-    if budget.width is SweepWidth.NONE:
-        return SweepResults(())
+    if budget.width is ScanWidth.NONE:
+        return ScanResults(())
     # Querying a listener resets its counters, which the concurrent probes need.
     matrix = replace(matrix, endpoints=tuple(replace(endpoint, listener_name="") for endpoint in matrix.endpoints))
     sample = sample_ports(clusters, TCP_SAMPLE)
@@ -78,11 +76,11 @@ def scan_ingress(
     by_source = grouped((scan.source.index, scan) for scan in scans)
     await_flows(clusters, matrix.endpoints, controls, within=clusters.fleet.plan.budgets.pod_ready)
 
-    def run(cluster: Cluster, source: int) -> list[PortSweep]:
+    def run(cluster: Cluster, source: int) -> list[PortScan]:
         with clusters.bulk_traffic():
             return [_run_scan(clusters, cluster, matrix, scan, budget) for scan in by_source[source]]
 
-    sweeps: list[PortSweep] = []
+    sweeps: list[PortScan] = []
     gaps = []
     for source, result in clusters.each(by_source, matrix.region, run):
         if isinstance(result, ProbeError):
@@ -91,7 +89,7 @@ def scan_ingress(
         else:
             sweeps += result
     batch.record(((sweep.source, sweep.target), [sweep]) for sweep in sweeps if is_conclusive(sweep, budget))
-    return SweepResults((*kept_scans(batch), *sweeps), tuple(gaps))
+    return ScanResults((*kept_scans(batch), *sweeps), tuple(gaps))
 
 
 def probe_pod_sources(clusters: Clusters, matrix: FlowMatrix, predictor: PolicyPredictor) -> dict[int, int]:
@@ -147,7 +145,7 @@ def _plan_scan(matrix: FlowMatrix, source: Peer, target: Peer, budget: ScanBudge
     return _Scan(source, target, sample if limited_by else (), matrix.controls(source, target), limited_by)
 
 
-def _run_scan(clusters: Clusters, cluster: Cluster, matrix: FlowMatrix, scan: _Scan, budget: ScanBudget) -> PortSweep:
+def _run_scan(clusters: Clusters, cluster: Cluster, matrix: FlowMatrix, scan: _Scan, budget: ScanBudget) -> PortScan:
     """Scan the ports, and again while too many controls are lost. Raises ProbeError if the agent fails."""
     sender, receiver = scan.source.participant, scan.target.participant
     scan_ports = partial(_scan_ports, cluster, matrix, scan)

@@ -14,8 +14,8 @@ from random import Random
 from meshproof.analysis.policy.sets import IntervalSet
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
-from meshproof.model.facts import Gap, PeerKind, PortSweep, ProbeOutcome
-from meshproof.model.facts.policy import SweepWidth
+from meshproof.model.facts import Gap, PeerKind, PortScan, ProbeOutcome
+from meshproof.model.facts.policy import ScanWidth
 from meshproof.model.plan import DATABASE
 from meshproof.probes.messages import BatchSpec, PortScanResult
 from meshproof.probes.observers.policy.endpoints import SCAN_SUFFIX
@@ -45,22 +45,22 @@ MAX_PORT = (1 << 16) - 1
 TIMEOUT_MARGIN = timedelta(minutes=2)
 """The time added to a scan's limit, because it falls behind its rate on a busy node."""
 
-ScanBatch = Batch[tuple[int, int], list[PortSweep]]
+ScanBatch = Batch[tuple[int, int], list[PortScan]]
 
 
 @dataclass(frozen=True)
-class SweepResults:
+class ScanResults:
     """The results of all port scans."""
 
-    sweeps: tuple[PortSweep, ...]
+    sweeps: tuple[PortScan, ...]
     gaps: tuple[Gap, ...] = ()
 
 
-def sweep_ports(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> SweepResults:
+def sweep_ports(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> ScanResults:
     """Scan all region pairs concurrently, TCP first and then UDP."""
-    if budget.width is SweepWidth.NONE:
-        return SweepResults(())
-    in_full = budget.width is SweepWidth.ALL
+    if budget.width is ScanWidth.NONE:
+        return ScanResults(())
+    in_full = budget.width is ScanWidth.ALL
     sample = sample_ports(clusters, TCP_SAMPLE)
     udp = sample_ports(clusters, UDP_SAMPLE)
     rate = max(1, TRACKED_RATE // len(clusters.regions)) if in_full else RATE  # a source scans all regions at once
@@ -76,7 +76,7 @@ def sweep_ports(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> S
     ]
     sweeps = kept_scans(batch)
 
-    def run(cluster: Cluster, pair: tuple[int, int]) -> list[PortSweep]:
+    def run(cluster: Cluster, pair: tuple[int, int]) -> list[PortScan]:
         source, target = (matrix.endpoints[index].participant for index in pair)
         limited_by = budget.reserve(source, target, rate=rate) if in_full else ""
         tcp = () if in_full and not limited_by else sample
@@ -92,7 +92,7 @@ def sweep_ports(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> S
             lacks_udp = target in listeners and not _bound_ports(listeners[target])
             if not lacks_udp and all(is_conclusive(sweep, budget) for sweep in result):
                 batch.record([((source, target), result)])
-    return SweepResults(tuple(sweeps), tuple(gaps))
+    return ScanResults(tuple(sweeps), tuple(gaps))
 
 
 def begin_scans(clusters: Clusters, matrix: FlowMatrix, pairs: Iterable[tuple[int, int]]) -> ScanBatch:
@@ -104,7 +104,7 @@ def begin_scans(clusters: Clusters, matrix: FlowMatrix, pairs: Iterable[tuple[in
         key = source.kind, source.role, source.namespace, target.name, target.ip
         return Measurement(key, (source.region, source.node), (target.region, target.node))
 
-    def is_as_declared(sweep: PortSweep) -> bool:
+    def is_as_declared(sweep: PortScan) -> bool:
         source, target = matrix.peers[sweep.source], matrix.peers[sweep.target]
         declared = matrix.allowed_ports(source, target) if sweep.protocol == "TCP" else ()
         return set(sweep.reached) == set(declared)
@@ -112,12 +112,12 @@ def begin_scans(clusters: Clusters, matrix: FlowMatrix, pairs: Iterable[tuple[in
     return clusters.measurements.begin(pairs, describe, passed=lambda sweeps: all(map(is_as_declared, sweeps)))
 
 
-def kept_scans(batch: ScanBatch) -> list[PortSweep]:
+def kept_scans(batch: ScanBatch) -> list[PortScan]:
     """Return the earlier scans that stand, with the present indexes of their endpoints."""
     return [replace(sweep, source=a, target=b) for (a, b), sweeps in batch.kept.items() for sweep in sweeps]
 
 
-def is_conclusive(sweep: PortSweep, budget: ScanBudget) -> bool:
+def is_conclusive(sweep: PortScan, budget: ScanBudget) -> bool:
     """Return whether a scan decided all the ports that the run may scan."""
     narrowed = sweep.limited_by and not budget.is_known
     return sweep.control is not False and not (sweep.undecided or sweep.lossy or narrowed)
@@ -159,10 +159,10 @@ def combine_scans(earlier: PortScanResult, later: PortScanResult) -> PortScanRes
     }
 
 
-def tcp_sweep(source: int, target: int, sample: Sequence[int], *passes: PortScanResult) -> PortSweep:
+def tcp_sweep(source: int, target: int, sample: Sequence[int], *passes: PortScanResult) -> PortScan:
     """Convert the agent's results for the same ports to a fact. `sample` is empty if all ports were scanned."""
     result = reduce(combine_scans, passes)
-    return PortSweep(
+    return PortScan(
         source=source,
         target=target,
         protocol="TCP",
@@ -200,7 +200,7 @@ def _bound_ports(result: tuple[int, ...] | ProbeError) -> tuple[int, ...]:
 
 def _sweep_pair(
     cluster: Cluster, matrix: FlowMatrix, source: int, target: int, tcp: Sequence[int], udp: Sequence[int], *, rate: int
-) -> Iterator[PortSweep]:
+) -> Iterator[PortScan]:
     """Scan one pair. Raises ProbeError if the agent fails or no declared port, the positive control, responds."""
     pod, peer = matrix.endpoints[source].pod, matrix.endpoints[target]
     assert pod is not None
@@ -242,7 +242,7 @@ def _sweep_pair(
     outcomes = column(udp_result["batches"][0], "outcome")
     responded = tuple(port for port, outcome in zip(udp, outcomes, strict=True) if outcome in PASSED)
     unknown = tuple(port for port, outcome in zip(udp, outcomes, strict=True) if outcome == ProbeOutcome.INCONCLUSIVE)
-    yield PortSweep(
+    yield PortScan(
         source=source,
         target=target,
         protocol="UDP",

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 from meshproof.model.facts import Conntrack, ConntrackTable, Gap, Participant, Policies
-from meshproof.model.facts.policy import INGRESS_SCANS, SweepWidth
+from meshproof.model.facts.policy import INGRESS_SCANS, ScanWidth
 from meshproof.model.facts.quality import MAX_TABLE_USE, DataPlane
 from meshproof.model.formatting import NodeKey
 from meshproof.model.values import LAST_PORT
@@ -35,7 +35,7 @@ class ScanBudget:
         degraded: the database is degraded, so no scan is full.
     """
 
-    width: SweepWidth
+    width: ScanWidth
     data_planes: Mapping[NodeKey, DataPlane] = field(default_factory=dict)
     conntrack: Conntrack = field(default_factory=Conntrack)
     logging_regions: Collection[str] = ()
@@ -63,15 +63,15 @@ class ScanBudget:
             return objection
 
     def _objection(self, source: NodeKey, target: NodeKey, rate: int) -> str:
-        if self.width in (SweepWidth.NONE, SweepWidth.SAMPLE):
+        if self.width in (ScanWidth.NONE, ScanWidth.SAMPLE):
             return f"the run has --port-scan {self.width.value}"
         if self.degraded:
             return "a full scan is withheld to spare the database"
-        if self.width is SweepWidth.AUTO and target[0] in self.logging_regions:
+        if self.width is ScanWidth.AUTO and target[0] in self.logging_regions:
             return "a policy logs packets, so a full scan needs --port-scan ingress"
         if self._is_untracked(source, target):
             return ""
-        if self.width is SweepWidth.AUTO:
+        if self.width is ScanWidth.AUTO:
             plane = self._plane(source).value
             return f"{plane} may track denied packets, so a full scan needs --port-scan ingress and known room"
         for node in (source, target):
@@ -110,8 +110,8 @@ class ScanBudget:
 
 def read_scan_budget(clusters: Clusters, probe_set: ProbeSet, policies: Policies) -> ScanBudget:
     """Read what the run's `--port-scan` depends on. What cannot be read is unknown, and leads to a sample."""
-    width = SweepWidth(clusters.port_scan_width)
-    if width in (SweepWidth.NONE, SweepWidth.SAMPLE):
+    width = ScanWidth(clusters.port_scan_width)
+    if width in (ScanWidth.NONE, ScanWidth.SAMPLE):
         return ScanBudget(width)
     if clusters.database_condition().degraded:
         return ScanBudget(width, degraded=True)
@@ -120,7 +120,7 @@ def read_scan_budget(clusters: Clusters, probe_set: ProbeSet, policies: Policies
     return ScanBudget(
         width=width,
         data_planes={(region, node): plane for region, nodes in planes.items() for node, plane in nodes.items()},
-        conntrack=Conntrack() if width is SweepWidth.AUTO else observe_conntrack(clusters, probe_set),
+        conntrack=Conntrack() if width is ScanWidth.AUTO else observe_conntrack(clusters, probe_set),
         logging_regions={policy.region for policy in policies.objects if '"action": "Log"' in policy.document},
         rounds=clusters.repetition + 1,
         gaps=tuple(gaps),

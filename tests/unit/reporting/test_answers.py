@@ -12,7 +12,7 @@ from meshproof.analysis.service.measure import NO_CANARY
 from meshproof.cli.commands.doctor import predict_answers
 from meshproof.cli.coverage import predict_coverage
 from meshproof.model.catalogue import Level, load_catalogue
-from meshproof.model.facts import Enforcement, Inventory, Mtu, PortSweep, ReachabilityMatrix
+from meshproof.model.facts import Enforcement, Inventory, Mtu, PortScan, ReachabilityMatrix
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import AllowedFlow, Canary, GateScope
 from meshproof.model.tier import Tier
@@ -89,8 +89,8 @@ def test_a_sentence_is_that_of_a_requirement_which_is_met():
     [([()], "other nodes and egress sampled"), ([(), (22, 80)], "ports sampled"), ([], "ports sampled")],
 )
 def test_the_answer_says_whether_all_ports_were_scanned(scans, sampled):
-    sweeps = tuple(PortSweep(0, 1, "TCP", 1, 65535, (), ports=ports, control=True) for ports in scans)
-    between_members = PortSweep(1, 2, "TCP", 1, 65535, (), ports=(22,))
+    sweeps = tuple(PortScan(0, 1, "TCP", 1, 65535, (), ports=ports, control=True) for ports in scans)
+    between_members = PortScan(1, 2, "TCP", 1, 65535, (), ports=(22,))
     enforcement = Enforcement((), (), (*sweeps, between_members))
     measured = Measured.of(Inventory((), (), ()), ReachabilityMatrix((), (), ()), Mtu(), enforcement)
     ports = answer_questions(results(), PLAN, access=(), measured=measured)[-1]

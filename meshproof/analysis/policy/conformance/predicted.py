@@ -29,7 +29,6 @@ from meshproof.analysis.policy.conformance.observed import (
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.identity import API_SERVER
 from meshproof.analysis.policy.model import (
-    Decision,
     Direction,
     DirectionDecision,
     Endpoint,
@@ -37,6 +36,7 @@ from meshproof.analysis.policy.model import (
     Flow,
     NetworkSet,
     Policy,
+    PolicyDecision,
     PolicyKind,
     PolicySnapshot,
     Protocol,
@@ -105,7 +105,7 @@ class PolicyPredictor:
         self._probes_listed = probes_listed
         self._reduced: dict[tuple[str, tuple[str, ...]], Evaluator] = {}
         self._admitting: dict[tuple[str, str, str, str, int], str] = {}
-        self._cache: dict[tuple[int, int, str, int], Decision | None] = {}
+        self._cache: dict[tuple[int, int, str, int], PolicyDecision | None] = {}
 
     @cached_property
     def _observed(self) -> PolicySnapshot:
@@ -163,7 +163,7 @@ class PolicyPredictor:
             yield replace(end, kind=EndpointKind.EXTERNAL, cluster="", labels=labels), target_port
             yield replace(end, address=node, cluster=participant.region, labels=labels), target_port
 
-    def decide(self, flow: ObservedFlow) -> Decision | None:
+    def decide(self, flow: ObservedFlow) -> PolicyDecision | None:
         """Return the predicted decision, or None if there is no reliable prediction.
 
         That is the case if either cluster was not read, the source is spoofed, or the decision depends on an unresolved
@@ -184,7 +184,7 @@ class PolicyPredictor:
             return False
         return with_probes.allowed != as_read.allowed == (flow.result is FlowResult.PASSED)
 
-    def _predict(self, flow: ObservedFlow) -> Decision | None:
+    def _predict(self, flow: ObservedFlow) -> PolicyDecision | None:
         trial = flow.trial
         if trial.mode is ProbeMode.SPOOFED or not self._policies.endpoints:
             return None
@@ -221,7 +221,7 @@ class PolicyPredictor:
     def _port_boundaries(self) -> Sequence[int]:
         return [first for first, _ in self.port_classes]
 
-    def _decide(self, flow: ObservedFlow, evaluator: Evaluator | None = None) -> Decision | None:
+    def _decide(self, flow: ObservedFlow, evaluator: Evaluator | None = None) -> PolicyDecision | None:
         evaluator = evaluator or self._evaluator
         source, protocol = self._endpoint(flow.source), Protocol(flow.trial.protocol)
         family, icmp_type = flow.target.family, Flow.icmp_type
@@ -483,7 +483,7 @@ def endpoint_of(plan: Plan, participant: Participant) -> Endpoint:
     )
 
 
-def _explain_directions(flow: ObservedFlow, decision: Decision) -> Iterator[str]:
+def _explain_directions(flow: ObservedFlow, decision: PolicyDecision) -> Iterator[str]:
     """Explain the first direction that denies the flow, or both if it is allowed."""
     ends = (("egress", flow.source, decision.egress), ("ingress", flow.target, decision.ingress))
     for direction, participant, end in ends:

@@ -15,7 +15,7 @@ from meshproof.analysis.policy.conformance.observed import (
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.analysis.policy.conformance.resets import UNEXPLAINED_RESET, resets_of
 from meshproof.analysis.policy.sets import IntervalSet
-from meshproof.model.facts import Enforcement, FlowTrial, Participant, PeerKind, PortSweep, ProbeOutcome
+from meshproof.model.facts import Enforcement, FlowTrial, Participant, PeerKind, PortScan, ProbeOutcome
 from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.plan import DATABASE
 from meshproof.model.subjects import PathRef
@@ -34,7 +34,7 @@ class Scan:
         refusing: the target also refuses declared connections, so its resets show nothing.
     """
 
-    sweep: PortSweep
+    sweep: PortScan
     source: Participant
     target: Participant
     filter_resets: bool

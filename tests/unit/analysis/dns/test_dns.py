@@ -7,7 +7,7 @@ import pytest
 
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import Dns, DnsFrontend, Gap, ProbeOutcome, ProbeProtocol, QueryPurpose, Underlay
-from meshproof.model.facts.gap import Repetition
+from meshproof.model.facts.gap import Confirmation
 from meshproof.model.fleet import Capability
 from meshproof.model.plan import Budgets, DnsPlan
 from meshproof.model.verdict import Outcome
@@ -566,7 +566,7 @@ def test_requires_timely_nxdomain(lab, plan, dns, values):
     ("seconds", "control_failure", "outcome"), [(0.1, "", MET), (1.6, "", VIOLATED), (1.6, "slow", INCONCLUSIVE)]
 )
 def test_repeated_query_reports_both_attempts(plan, dns, seconds, control_failure, outcome):
-    values = {"seconds": seconds, "repetition": Repetition("no response", control_failure)}
+    values = {"seconds": seconds, "repetition": Confirmation("no response", control_failure)}
     repeated = change(dns, "responses", lambda response: response.purpose is QueryPurpose.ABSENT, **values)
     verdict = test_resolution.test_nonexistent_names_return_nxdomain(plan, repeated)
     assert verdict.outcome is outcome

@@ -6,7 +6,7 @@ from ipaddress import IPv4Address
 import pytest
 
 from meshproof.model.facts import AddressOwner, ProbeOutcome, QueryPurpose, ServicePropagation
-from meshproof.model.facts.gap import Repetition
+from meshproof.model.facts.gap import Confirmation
 from meshproof.model.verdict import Outcome
 from meshproof.suites.dns import test_resolution as checks
 from tests.topologies import aws_calico
@@ -31,7 +31,7 @@ def first(purpose):
         (QueryPurpose.IPV6, {"code": "NXDOMAIN"}, VIOLATED),
         (QueryPurpose.IPV6, {"code": "SERVFAIL"}, VIOLATED),
         (QueryPurpose.IPV6, {"seconds": 2.0}, VIOLATED),
-        (QueryPurpose.IPV6, SILENT | {"repetition": Repetition("late", "late too")}, INCONCLUSIVE),
+        (QueryPurpose.IPV6, SILENT | {"repetition": Confirmation("late", "late too")}, INCONCLUSIVE),
         (QueryPurpose.SEARCH, {"name": "a.test", "code": "NXDOMAIN"}, MET),
         (QueryPurpose.SEARCH, SILENT | {"name": "a.test"}, VIOLATED),
     ],

@@ -6,7 +6,7 @@ import pytest
 
 from meshproof.analysis.formation.members import planned_members
 from meshproof.model.facts import COCKROACHDB, Database, DatabaseNode, Gap, NodeRole, Workloads
-from meshproof.model.facts.gap import Repetition
+from meshproof.model.facts.gap import Confirmation
 from meshproof.model.layer import Layer
 from meshproof.model.verdict import Outcome
 from meshproof.suites.formation import test_membership, test_pods
@@ -328,7 +328,7 @@ def test_large_row_loss_needs_small_row_control(plan, database, first, seen, con
     ("seen", "control_failure", "outcome"), [(True, "", MET), (None, "", VIOLATED), (None, "slow", INCONCLUSIVE)]
 )
 def test_repeated_large_row_reports_both_attempts(plan, database, seen, control_failure, outcome):
-    repetition = Repetition("timed out", control_failure)
+    repetition = Confirmation("timed out", control_failure)
     rows = (replace(database.large_rows[0], seen=seen, repetition=repetition), *database.large_rows[1:])
     verdict = test_large_rows_cross_between_regions(plan, replace(database, large_rows=rows))
     assert verdict.outcome is outcome

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from meshproof.model.facts import CrossRegionRead
-from meshproof.model.facts.gap import Repetition
+from meshproof.model.facts.gap import Confirmation
 from meshproof.probes.database import rows as large_rows
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.rows import ROW_BYTES, probe_large_rows
@@ -45,7 +45,7 @@ def first_row(connect, *, small_row_seen=True):
 )
 def test_failure_is_repeated_on_new_sessions(limit, seen, control_failure):
     row = first_row(Mock(return_value=Session(limit)))
-    assert (row.seen, row.repetition) == (seen, Repetition(TIMED_OUT, control_failure))
+    assert (row.seen, row.repetition) == (seen, Confirmation(TIMED_OUT, control_failure))
 
 
 def test_failure_is_not_repeated_where_small_rows_fail():

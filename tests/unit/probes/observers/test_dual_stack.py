@@ -10,7 +10,7 @@ import pytest
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
 from meshproof.analysis.reachability.matrix import check_source_preserved
 from meshproof.model.facts import Inventory, PeerKind, ProbeProtocol, ReachabilityMatrix
-from meshproof.model.facts.policy import SweepWidth
+from meshproof.model.facts.policy import ScanWidth
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
 from meshproof.probes.observers.policy.enforcement import merge_families, probe_ipv6
@@ -171,7 +171,7 @@ def enforcement(mesh, router, *extra_rules):
     )
     matrix = FlowMatrix(PLAN.policy, False, tuple(endpoints))
     return merge_families(
-        world.enforcement(), probe_ipv6(mesh, matrix, POLICIES, ScanBudget(SweepWidth(mesh.port_scan_width)))
+        world.enforcement(), probe_ipv6(mesh, matrix, POLICIES, ScanBudget(ScanWidth(mesh.port_scan_width)))
     )
 
 

@@ -16,7 +16,7 @@ from meshproof.model.facts import (
     Policies,
     PolicyEndpoint,
     PolicyObject,
-    PortSweep,
+    PortScan,
     ProbeMode,
     ProbeOutcome,
     RemoteEndpoints,
@@ -133,7 +133,7 @@ def _trials():
 def _sweeps():
     for source in REGIONS:
         target = REGIONS[(REGIONS.index(source) + 1) % len(REGIONS)]
-        yield PortSweep(role(source), role(target), "TCP", 1, 65535, (CONSOLE, SQL))
+        yield PortScan(role(source), role(target), "TCP", 1, 65535, (CONSOLE, SQL))
 
 
 @cache

@@ -8,7 +8,7 @@ import pytest
 
 from meshproof.analysis.policy.conformance.observed import ObservedFlow, is_intended
 from meshproof.lab.topology import DCS_ROLE
-from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, PortSweep, ProbeMode, ProbeOutcome
+from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, PortScan, ProbeMode, ProbeOutcome
 from meshproof.model.plan import CLIENT, AllowedFlow, Cni
 from meshproof.model.verdict import Outcome
 from meshproof.suites.policy.test_allowed import (
@@ -266,7 +266,7 @@ def test_unprobed_flow_is_inconclusive():
 
 
 def test_sweep_finds_undeclared_port():
-    facts = replace(enforcement(), sweeps=(PortSweep(role(EAST), role(WEST), "TCP", 1, 65535, (22, 23, CONSOLE, SQL)),))
+    facts = replace(enforcement(), sweeps=(PortScan(role(EAST), role(WEST), "TCP", 1, 65535, (22, 23, CONSOLE, SQL)),))
     verdict = run_judge(check_undeclared_ports, facts)
     assert verdict.outcome is Outcome.VIOLATED
     assert "22-23" in verdict.observed
@@ -274,12 +274,12 @@ def test_sweep_finds_undeclared_port():
 
 @pytest.mark.parametrize("reached", [(), (SQL,)])
 def test_sweep_missing_declared_port_is_inconclusive(reached):
-    facts = replace(enforcement(), sweeps=(PortSweep(role(EAST), role(WEST), "TCP", 1, 65535, reached),))
+    facts = replace(enforcement(), sweeps=(PortScan(role(EAST), role(WEST), "TCP", 1, 65535, reached),))
     assert run_judge(check_undeclared_ports, facts).outcome is Outcome.INCONCLUSIVE
 
 
 def test_sampled_sweep_may_omit_declared_ports():
-    facts = replace(enforcement(), sweeps=(PortSweep(role(EAST), role(WEST), "TCP", 1, 65535, (), ports=(7, 99)),))
+    facts = replace(enforcement(), sweeps=(PortScan(role(EAST), role(WEST), "TCP", 1, 65535, (), ports=(7, 99)),))
     assert run_judge(check_undeclared_ports, facts).outcome is Outcome.MET
     facts = replace(facts, sweeps=(replace(facts.sweeps[0], reached=(99,)),))
     assert "2 of TCP 1-65535" in run_judge(check_undeclared_ports, facts).observed

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.model.facts import FlowTrial, Gap, IcmpMessage, PortSweep, ProbeMode, ProbeOutcome
+from meshproof.model.facts import FlowTrial, Gap, IcmpMessage, PortScan, ProbeMode, ProbeOutcome
 from meshproof.model.facts.policy import INGRESS_SCANS, NODE_PROBES_DISABLED
 from meshproof.model.plan import CLIENT
 from meshproof.model.verdict import Outcome
@@ -17,7 +17,7 @@ from tests.unit.probes.observers.policy.test_probe_traffic import calico, stored
 def scanned(**in_east):
     """Return healthy facts with a full scan of every database pod, and these changes to that in one region."""
     scans = {
-        region: PortSweep(no_role(region), member(region), "TCP", 1, 65535, (), accepted=(), control=True)
+        region: PortScan(no_role(region), member(region), "TCP", 1, 65535, (), accepted=(), control=True)
         for region in REGIONS
     }
     scans[EAST] = replace(scans[EAST], **in_east)

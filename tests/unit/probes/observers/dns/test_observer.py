@@ -21,7 +21,7 @@ from meshproof.model.facts import (
     ProbeProtocol,
     QueryPurpose,
 )
-from meshproof.model.facts.gap import Repetition
+from meshproof.model.facts.gap import Confirmation
 from meshproof.probes.observers.dns import resolution
 from meshproof.probes.observers.dns.discovery import find_node_cache
 from meshproof.probes.observers.dns.resolution import (
@@ -286,7 +286,7 @@ def test_retries_late_or_failed_query_with_new_name(cilium, first_result, retrie
     responses = query_with_retry(send, lambda: list(build_queries(cilium.plan, "eastus", listed, databases=False)), 1.0)
     assert (responses[-1].code, responses[-1].seconds) == (("NXDOMAIN", 0.1) if retried else first_result)
     first = f"{first_result[0] or 'no response'} after {first_result[1]} s"
-    assert responses[-1].repetition == (Repetition(first) if retried else None)
+    assert responses[-1].repetition == (Confirmation(first) if retried else None)
     assert len(set(names)) == (12 if retried else 6)
 
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from meshproof.model.facts import FlowTrial, IcmpMessage, Participant, PeerKind, Policies, ProbeOutcome
-from meshproof.model.facts.policy import SweepWidth
+from meshproof.model.facts.policy import ScanWidth
 from meshproof.model.facts.quality import DataPlane
 from meshproof.probes.observers.policy import existing_pods, ingress_scan
 from meshproof.probes.observers.policy.endpoints import as_policy_pod, to_flow_endpoint
@@ -60,7 +60,7 @@ def use(monkeypatch):
         for module in (existing_pods, ingress_scan):
             monkeypatch.setattr(module, "quick_probe", quick_probe)
         clusters = SimpleNamespace(fleet=FLEET, regions=(EAST,))
-        budget = ScanBudget(SweepWidth(width), {(EAST, node): DataPlane.NETFILTER for node in NODES})
+        budget = ScanBudget(ScanWidth(width), {(EAST, node): DataPlane.NETFILTER for node in NODES})
         matrix = FlowMatrix(INTENT, services_routed=False, endpoints=endpoints)
         return existing_pods.use_existing_pods(clusters, probe_set, matrix, policies or world.policies(), budget)
 

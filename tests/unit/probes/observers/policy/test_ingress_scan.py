@@ -10,7 +10,7 @@ import pytest
 
 from meshproof.model.changes import Dependency
 from meshproof.model.facts import Participant, PeerKind, ProbeOutcome
-from meshproof.model.facts.policy import SweepWidth
+from meshproof.model.facts.policy import ScanWidth
 from meshproof.model.facts.quality import DataPlane
 from meshproof.probes.observers.policy import ingress_scan
 from meshproof.probes.observers.policy.flows import FlowEndpoint
@@ -65,9 +65,9 @@ def scan(monkeypatch):
 @pytest.mark.parametrize(
     ("width", "expected"),
     [
-        (SweepWidth.INGRESS, [(0, 3, 65535), (0, 5, 1500), (1, 4, 65535)]),
-        (SweepWidth.SAMPLE, [(0, 3, 1500), (0, 5, 1500), (1, 4, 1500)]),
-        (SweepWidth.NONE, []),
+        (ScanWidth.INGRESS, [(0, 3, 65535), (0, 5, 1500), (1, 4, 65535)]),
+        (ScanWidth.SAMPLE, [(0, 3, 1500), (0, 5, 1500), (1, 4, 1500)]),
+        (ScanWidth.NONE, []),
     ],
 )
 def test_sources_and_widths(scan, width, expected):
@@ -76,11 +76,11 @@ def test_sources_and_widths(scan, width, expected):
 
 @pytest.mark.parametrize("controls", [[ProbeOutcome.DROPPED], [ProbeOutcome.OPEN, ProbeOutcome.DROPPED]])
 def test_controls_must_pass_before_and_after(scan, controls):
-    assert [sweep.control for sweep in scan(SweepWidth.INGRESS, controls)] == [False, True, True]
+    assert [sweep.control for sweep in scan(ScanWidth.INGRESS, controls)] == [False, True, True]
 
 
 def test_each_node_is_scanned_as_its_data_plane_allows(scan):
-    full, _, sampled = scan(SweepWidth.AUTO, second=DataPlane.CILIUM)
+    full, _, sampled = scan(ScanWidth.AUTO, second=DataPlane.CILIUM)
     assert (full.ports, len(sampled.ports)) == ((), 1500)
     assert "Cilium" in sampled.limited_by
 
@@ -91,16 +91,16 @@ def test_a_scanning_pod_adds_no_flow_to_the_matrix():
 
 def test_a_slow_scan_is_resumed_where_it_stopped(scan):
     stopped = scan_result(reached=[7], undecided=[9, *range(48866, 65536)], timed_out=True)
-    sweep = scan(SweepWidth.INGRESS, results=[stopped, scan_result(reached=[50000])])[0]
+    sweep = scan(ScanWidth.INGRESS, results=[stopped, scan_result(reached=[50000])])[0]
     assert ingress_scan.run_operation.call_args_list[1].args[2]["ports"] == [(9, 9), (48866, 65535)]
     assert (sweep.reached, sweep.undecided, sweep.timed_out) == ((7, 50000), (), False)
-    assert scan(SweepWidth.INGRESS, results=[stopped] * 3)[0].timed_out
+    assert scan(ScanWidth.INGRESS, results=[stopped] * 3)[0].timed_out
 
 
 @pytest.mark.parametrize(("losses", "lossy"), [([0], False), ([1, 0], False), ([5, 5], False), ([50, 50, 50], True)])
 def test_a_scan_that_loses_controls_is_repeated(scan, losses, lossy):
     results = [scan_result(lost_controls=lost, reached=[port]) for port, lost in enumerate(losses, 1)]
-    sweep = scan(SweepWidth.INGRESS, results=results)[0]
+    sweep = scan(ScanWidth.INGRESS, results=results)[0]
     assert ([lost for lost, _ in sweep.loss], len(sweep.reached), sweep.lossy) == (losses, len(losses), lossy)
 
 
@@ -115,7 +115,7 @@ def test_a_scan_that_loses_controls_is_repeated(scan, losses, lossy):
     ],
 )
 def test_only_a_scan_that_did_not_pass_is_repeated_after_a_change(scan, first, full_scans):
-    scan(SweepWidth.INGRESS, **first)
-    assert sorted(sweep.target for sweep in scan(SweepWidth.INGRESS, repeated=True)) == [3, 4, 5]
+    scan(ScanWidth.INGRESS, **first)
+    assert sorted(sweep.target for sweep in scan(ScanWidth.INGRESS, repeated=True)) == [3, 4, 5]
     sent = sum(count_probes(call.args[2]) for call in ingress_scan.run_operation.call_args_list)
     assert sent == 65535 * full_scans

@@ -26,7 +26,7 @@ from meshproof.probes.observers.policy.flows import TrialBatch
 from meshproof.probes.observers.policy.kinds import LAST_APPLIED, dry_run_policies, policy_path, pruned_fields
 from meshproof.probes.observers.policy.objects import observe_policies, read_policies
 from meshproof.probes.observers.policy.pods import TEST_POD_ROLE
-from meshproof.probes.observers.policy.port_scan import SweepResults
+from meshproof.probes.observers.policy.port_scan import ScanResults
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.observers.policy.remote_endpoints import read_network_sets
 from meshproof.probes.runtime import deploy
@@ -278,7 +278,7 @@ def test_port_scan_waits_for_policy_to_admit_the_test_pods(loopback_mesh, monkey
         return TrialBatch((FlowTrial(0, 1, "TCP", 26257, outcomes.pop(0)),))
 
     monkeypatch.setattr(flows, "quick_probe", quick_probe)
-    monkeypatch.setattr(enforcement, "sweep_ports", lambda *_: unused_at_scan.append(len(outcomes)) or SweepResults(()))
+    monkeypatch.setattr(enforcement, "sweep_ports", lambda *_: unused_at_scan.append(len(outcomes)) or ScanResults(()))
     observe_enforcement(mesh, probe_set)
     assert unused_at_scan == [0]
 
@@ -297,7 +297,7 @@ def test_only_the_matrix_and_the_scans_are_bulk_traffic(loopback_mesh, monkeypat
 
         monkeypatch.setattr(enforcement, name, recording)
 
-    monkeypatch.setattr(enforcement, "scan_ingress", lambda *_: SweepResults(()))  # it has its own reservation
+    monkeypatch.setattr(enforcement, "scan_ingress", lambda *_: ScanResults(()))  # it has its own reservation
     for name in ("deployed_test_pods", "sweep_ports", "probe_relabelling"):
         record(name)
     observe_enforcement(mesh, probe_set)
@@ -469,7 +469,7 @@ def test_a_pod_that_policy_has_not_learned_is_not_relabelled(loopback_mesh, monk
     def with_outcome(clusters, matrix, earlier):
         return propagation.probe_relabelling(clusters, matrix, [replace(trial, outcome=outcome) for trial in earlier])
 
-    monkeypatch.setattr(enforcement, "scan_ingress", lambda *_: SweepResults(()))
+    monkeypatch.setattr(enforcement, "scan_ingress", lambda *_: ScanResults(()))
     monkeypatch.setattr(enforcement, "probe_relabelling", with_outcome)
     monkeypatch.setattr(propagation, "_probe_relabelled", relabel)
     facts = observe_enforcement(mesh, probe_set)

@@ -12,7 +12,7 @@ from meshproof.model.plan import AllowedFlow, PolicyPlan, PolicyRole
 from meshproof.probes.observers.policy import port_scan
 from meshproof.probes.observers.policy.flows import FlowEndpoint
 from meshproof.probes.observers.policy.matrix import FlowMatrix
-from meshproof.probes.observers.policy.port_scan import SweepWidth, sweep_ports
+from meshproof.probes.observers.policy.port_scan import ScanWidth, sweep_ports
 from meshproof.probes.observers.policy.scan_budget import ScanBudget
 from meshproof.probes.runtime.agent_client import AgentRun
 from meshproof.probes.runtime.measurements import MeasurementCache
@@ -38,7 +38,7 @@ def scan(monkeypatch):
     """Return a function that scans two regions with the given UDP listeners and probe outcome. Each is a repetition."""
     measurements = MeasurementCache(Dependency.WORKLOADS)
 
-    def run(listeners, outcome, width=SweepWidth.SAMPLE):
+    def run(listeners, outcome, width=ScanWidth.SAMPLE):
         def run_agent(_cluster, _namespace, _pod, operations, **_):
             count = len(operations[1]["batches"][0]["targets"])
             batch = {"count": count, "columns": {"outcome": {"values": [outcome], "index": None}}}
@@ -87,4 +87,4 @@ def test_only_a_scan_that_passed_is_kept_after_a_change(scan, listeners, outcome
 
 
 def test_a_full_scan_between_regions_needs_known_room(scan):
-    assert all(sweep.ports and sweep.limited_by for sweep in scan((7,), "dropped", SweepWidth.ALL).sweeps)
+    assert all(sweep.ports and sweep.limited_by for sweep in scan((7,), "dropped", ScanWidth.ALL).sweeps)

@@ -8,7 +8,7 @@ import pytest
 from meshproof.kube.errors import ApiError
 from meshproof.model.database_condition import DatabaseCondition
 from meshproof.model.facts import Conntrack, ConntrackTable, Gap, Participant, PeerKind, Policies
-from meshproof.model.facts.policy import SweepWidth
+from meshproof.model.facts.policy import ScanWidth
 from meshproof.model.facts.quality import DataPlane
 from meshproof.probes.observers.policy.scan_budget import ScanBudget, read_scan_budget
 from tests.unit.analysis.policy.conformance import policy_world as world
@@ -94,17 +94,17 @@ def table(entries, limit, name="ct4_global"):
     ],
 )
 def test_requested_scans_of_four_pods_share_the_known_room_of_their_node(plane, conntrack, allowed):
-    budget = ScanBudget(SweepWidth.INGRESS, {NODE: plane}, conntrack)
+    budget = ScanBudget(ScanWidth.INGRESS, {NODE: plane}, conntrack)
     assert [budget.reserve(POD, POD, rate=5000) for _ in range(4)].count("") == allowed
 
 
-@pytest.mark.parametrize(("width", "rounds"), [(SweepWidth.AUTO, 1), (SweepWidth.INGRESS, 2)])
+@pytest.mark.parametrize(("width", "rounds"), [(ScanWidth.AUTO, 1), (ScanWidth.INGRESS, 2)])
 def test_room_for_one_scan_is_used_only_on_request_and_once(width, rounds):
     budget = ScanBudget(width, {NODE: DataPlane.CILIUM}, Conntrack((table(0, 262_144),)), rounds=rounds)
     assert budget.reserve(POD, POD, rate=5000)
 
 
-@pytest.mark.parametrize("width", sorted(set(SweepWidth) - {SweepWidth.NONE, SweepWidth.SAMPLE}))
+@pytest.mark.parametrize("width", sorted(set(ScanWidth) - {ScanWidth.NONE, ScanWidth.SAMPLE}))
 def test_a_degraded_database_gets_no_full_scan(width):
     mesh = Mock(port_scan_width=width.value, database_condition=lambda: DatabaseCondition("down", degraded=True))
     assert "withheld" in read_scan_budget(mesh, None, Policies((), ())).reserve(POD, POD, rate=5000)
