@@ -32,6 +32,7 @@ MAX_TITLE_PORTS = 3
 SURVIVAL = "survival"
 BETWEEN_CLUSTERS = "NET-POD-002"
 NODES = "NET-ADDR-013"
+PLACEMENT = "DB-SURV-012"
 
 _STAND_IN_NAMES = {"calico": "Calico", "cilium": "Cilium", "encapsulation": "tunnel", "database": "PostgreSQL"}
 _DECIDED = (Outcome.MET, Outcome.VIOLATED, Outcome.WAIVED)
@@ -309,17 +310,19 @@ def _with_limits(sentence: str, basis: _Basis, run: _Run) -> str:
     """Put before a sentence what limits its claim. The screen of a failed run shows no notes."""
     if basis.stated in basis.waived:
         return f"Waived: {_lower_first(sentence)}"
-    if basis.stated not in basis.met:
+    if basis.stated is None or basis.stated not in basis.met:
         return sentence
-    if nodes := _uncovered_nodes(run.results):
+    is_prediction = basis.stated.requirement.id == PLACEMENT
+    if is_prediction:
+        if exempt := database_of(run.plan).single_region:
+            sentence += f", apart from {format_list(exempt, limit=len(exempt))}"
+    elif nodes := _uncovered_nodes(run.results):
         return f"Apart from {name_places(nodes)}, {_lower_first(sentence)}"
-    if basis.question.name == SURVIVAL and (exempt := database_of(run.plan).single_region):
-        sentence += f", apart from {format_list(exempt, limit=len(exempt))}"
-    reason = _reason_for_doubt(basis)
+    reason = _reason_for_doubt(basis, is_prediction=is_prediction)
     return f"{reason} {_lower_first(sentence)}" if reason else sentence
 
 
-def _reason_for_doubt(basis: _Basis) -> str:
+def _reason_for_doubt(basis: _Basis, *, is_prediction: bool) -> str:
     """Return the words that precede a true sentence, if not everything about its question is in order."""
     if basis.failed or basis.violated:
         return "Despite a fault,"
@@ -330,7 +333,7 @@ def _reason_for_doubt(basis: _Basis) -> str:
         return "Heavy tests were skipped, but"
     if row.verdict is Outcome.INCONCLUSIVE:
         return "Some tests had no result, but"
-    return "Predicted, not tested:" if row.requirement.outages else "Some tests did not run, but"
+    return "Predicted, not tested:" if is_prediction and row.requirement.outages else "Some tests did not run, but"
 
 
 def _lower_first(sentence: str) -> str:

@@ -308,6 +308,12 @@ def test_an_answer_says_what_it_rests_on(name, access, untested, evidence):
             [row(f"DB-SURV-00{number}", Outcome.NOT_TESTED) for number in (1, 2, 5)],
             "Predicted, not tested: the data",
         ),
+        ("survival", [row("DB-SURV-002", Outcome.NOT_TESTED)], "Some tests did not run, but service resumed"),
+        (
+            "survival",
+            [row(f"DB-SURV-{number:03}", Outcome.NOT_TESTED) for number in (1, 2, 5, 12)],
+            "Some tests did not run, but all 3 regions",
+        ),
     ],
 )
 def test_in_a_failed_run_a_sentence_begins_with_its_limit(name, changed, start):

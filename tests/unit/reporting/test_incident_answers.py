@@ -107,3 +107,13 @@ def test_a_yes_names_the_node_that_was_not_probed(identifier, is_named):
     down = RequirementResult(CATALOGUE.get(identifier), verdict.outcome, "", (CheckResult.of("", identifier, verdict),))
     found = answer("ports", down)
     assert (found.answer, "not covering us-east-1/n1" in found.notes) == (Answer.YES, is_named)
+
+
+def test_an_absent_node_does_not_hide_that_survival_is_predicted_and_that_data_is_exempt():
+    verdict = conclude(expected="", examined=1, gaps=(), violations=[Finding(NODE, "", "", layer=Layer.AVAILABILITY)])
+    check = CheckResult.of("", "NET-ADDR-013", verdict)
+    down = RequirementResult(CATALOGUE.get("NET-ADDR-013"), verdict.outcome, "", (check,))
+    untested = [row(f"DB-SURV-00{number}", Outcome.NOT_TESTED) for number in (1, 2, 5)]
+    plan = replace(PLAN, database=replace(PLAN.database, single_region=("cache",)))
+    found = answer_questions(results(down, *untested), plan, blocking=["NET-ADDR-013"])[4]
+    pytest.LineMatcher([found.figure]).fnmatch_lines(["Predicted, not tested: the data is placed *, apart from cache"])
