@@ -75,8 +75,11 @@ def format_summary(compliance: Compliance, report: str, rerun: str, width: int, 
     if compliance.passed:
         screen = _make_room(screen, [field for field in fields if field.priority <= _Priority.HIGH])
     else:
-        screen = screen._replace(answers=[_without_notes(answer) for answer in answers])
         essential = [field for field in fields if field.priority is _Priority.ALWAYS]
+        if compliance.gate.blocking:
+            screen = screen._replace(answers=[_without_notes(answer) for answer in answers])
+        else:  # as after an error or with an expired waiver: only the notes have the limits of each sentence
+            screen = _make_room(screen, essential)
         screen = screen._replace(has_blank_lines=screen.has_room(essential))
         if not screen.has_room(essential):
             screen = screen._replace(answers=[answer for answer in screen.answers if answer.figure])

@@ -54,6 +54,14 @@ def test_a_failed_run_shows_each_sentence_whole_and_leaves_its_notes_to_the_repo
     assert (screen.count(update["figure"]), "from probes" in screen) == (len(answers), False)
 
 
+def test_a_run_that_fails_without_a_failing_requirement_keeps_the_notes(tmp_path):
+    compliance = finished_run(tmp_path).compliance
+    waived = compliance.answers[0].model_copy(update={"answer": Answer.PARTLY, "notes": ("waived",)})
+    gate = compliance.gate.model_copy(update={"result": "FAILED"})
+    compliance = compliance.model_copy(update={"answers": [waived], "gate": gate})
+    assert f"{waived.figure} (waived)" in words(format_summary(compliance, "report", "", 120, plain))
+
+
 @pytest.mark.parametrize(("violated", "is_shown"), [("NET-POD-002", True), ("NET-ROUTE-004", False)])
 def test_a_failed_run_shows_the_state_of_the_database(tmp_path, violated, is_shown):
     run = finished_run(tmp_path, {violated: "wrong"})
