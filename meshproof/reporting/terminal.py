@@ -77,7 +77,7 @@ def format_summary(compliance: Compliance, report: str, rerun: str, width: int, 
     else:
         essential = [field for field in fields if field.priority is _Priority.ALWAYS]
         if compliance.gate.blocking:
-            screen = screen._replace(answers=[_without_notes(answer) for answer in answers])
+            screen = screen._replace(answers=[_without_notes(answer, compliance) for answer in answers])
         else:  # as after an error or with an expired waiver: only the notes have the limits of each sentence
             screen = _make_room(screen, essential)
         screen = screen._replace(has_blank_lines=screen.has_room(essential))
@@ -133,8 +133,14 @@ def _make_room(screen: _Screen, fields: Sequence[_Field]) -> _Screen:
     return screen
 
 
-def _without_notes(answer: AnswerEntry) -> AnswerEntry:
-    """Leave to the report what an answer rests on. An answer without a sentence keeps the reason for that."""
+def _without_notes(answer: AnswerEntry, compliance: Compliance) -> AnswerEntry:
+    """Leave to the report what an answer rests on. An answer without a sentence keeps the reason for that.
+
+    The result of outages keeps its scope: the regions that were lost, and the data that was not measured.
+    """
+    if answer.question == SURVIVAL and compliance.outages and answer.answer is not Answer.NO:
+        notes = tuple(note for note in answer.notes if note.lower() != compliance.database.lower())
+        return answer.model_copy(update={"notes": notes})
     return answer.model_copy(update={"notes": ()}) if answer.figure else answer
 
 

@@ -62,6 +62,14 @@ def test_a_run_that_fails_without_a_failing_requirement_keeps_the_notes(tmp_path
     assert f"{waived.figure} (waived)" in words(format_summary(compliance, "report", "", 120, plain))
 
 
+def test_a_failed_run_says_what_its_outages_did_not_cover(tmp_path):
+    compliance = finished_run(tmp_path, {"SEC-TLS-012": "expired"}).compliance
+    survival = compliance.answers[4].model_copy(update={"notes": ("it has a quorum", "west lost", "cache exempt")})
+    update = {"answers": [survival], "outages": ["pods-west"], "database": "It has a quorum"}
+    screen = words(format_summary(compliance.model_copy(update=update), "report", "", 120, plain))
+    assert f"{survival.figure} (west lost; cache exempt)" in screen
+
+
 @pytest.mark.parametrize(("violated", "is_shown"), [("NET-POD-002", True), ("NET-ROUTE-004", False)])
 def test_a_failed_run_shows_the_state_of_the_database(tmp_path, violated, is_shown):
     run = finished_run(tmp_path, {violated: "wrong"})
