@@ -142,6 +142,7 @@ def _answers(trial: Trial) -> Iterator[str]:
         if works[question] == untrue and not (is_limited and answers[question].answer is Answer.YES):  # "not covering"
             yield f"answers: {answers[question].title}: {answers[question].answer.label}"
     counts = sorted(health.members for health in measurements)
-    for answer in answers.values():
-        if (live := _LIVE_MEMBERS.search(answer.text)) and not counts[0] <= int(live[1]) <= counts[-1]:
+    for text in (trial.report.database, *(answer.text for answer in answers.values())):
+        if (live := _LIVE_MEMBERS.search(text)) and not counts[0] <= int(live[1]) <= counts[-1]:
             yield f"answers: {live[0]}, but the lab counts {counts[-1]}"
+            break
