@@ -100,7 +100,8 @@ join() {
     if grep -qsxF "$CA_HASH" "$STATE/joined"; then return; fi
     # Past the TLS bootstrap the kubelet registers by itself, and kubeadm would refuse the name of a Ready node.
     # The kubelet writes kubelet.conf before it asks for its certificate, so only the certificate shows that.
-    if [[ -e $STATE/joined || ! -e /var/lib/kubelet/pki/kubelet-client-current.pem ]]; then
+    local certificate=/var/lib/kubelet/pki/kubelet-client-current.pem
+    if [[ -e $STATE/joined || ! -e /etc/kubernetes/kubelet.conf || ! -e $certificate ]]; then
         begin_attempt
         rm -f "$STATE/joined"
         kubeadm join --config "$STATE/kubeadm.yaml"

@@ -275,6 +275,11 @@ def test_a_program_that_apt_could_not_install_may_be_installed_by_hand(tmp_path,
     assert on_host(tmp_path, [], commands).returncode == status
 
 
+def test_a_certificate_that_was_left_behind_does_not_prevent_a_join(tmp_path):
+    commands = 'kubeadm() { echo "$1"; }; CONFIG={} CA_HASH=hash join'
+    assert on_host(tmp_path, ["var/lib/kubelet/pki/kubelet-client-current.pem"], commands).stdout == "join\n"
+
+
 def test_the_error_of_a_script_has_its_problem_and_remedy(tmp_path):
     script = f". {SCRIPTS}/host.sh; echo noise >&2; fail problem remedy >&2"
     with pytest.raises(ProvisionError) as raised:
