@@ -6,6 +6,7 @@ from meshproof.model.catalogue import load_catalogue
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.html.page import render_html
 from meshproof.reporting.loader import FinishedRun
+from meshproof.reporting.markdown import render_markdown, render_summary
 from meshproof.reporting.model import Answer, AnswerEntry
 from meshproof.reporting.terminal import format_answers, format_summary
 from tests.screen import ROWS, count_rows
@@ -75,7 +76,8 @@ def test_a_failed_run_shows_the_state_of_the_database(tmp_path, violated, is_sho
     run = finished_run(tmp_path, {violated: "wrong"})
     compliance = run.compliance.model_copy(update={"database": "It has a quorum"})
     assert ("Database      It has a quorum" in format_summary(compliance, "report", "", 120, plain)) is is_shown
-    assert ("It has a quorum" in render_html(FinishedRun(run.folder, compliance))) is is_shown
+    for render in (render_html, render_markdown, render_summary):
+        assert ("It has a quorum" in render(FinishedRun(run.folder, compliance))) is is_shown
 
 
 @pytest.mark.parametrize(
