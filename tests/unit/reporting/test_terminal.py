@@ -6,6 +6,7 @@ from meshproof.model.catalogue import load_catalogue
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.html.page import render_html
 from meshproof.reporting.loader import FinishedRun
+from meshproof.reporting.markdown import render_markdown, render_summary
 from meshproof.reporting.model import Answer, AnswerEntry
 from meshproof.reporting.terminal import format_answers, format_summary
 from tests.screen import ROWS, count_rows
@@ -54,12 +55,29 @@ def test_a_failed_run_shows_each_sentence_whole_and_leaves_its_notes_to_the_repo
     assert (screen.count(update["figure"]), "from probes" in screen) == (len(answers), False)
 
 
+def test_a_run_that_fails_without_a_failing_requirement_keeps_the_notes(tmp_path):
+    compliance = finished_run(tmp_path).compliance
+    waived = compliance.answers[0].model_copy(update={"answer": Answer.PARTLY, "notes": ("waived",)})
+    gate = compliance.gate.model_copy(update={"result": "FAILED"})
+    compliance = compliance.model_copy(update={"answers": [waived], "gate": gate})
+    assert f"{waived.figure} (waived)" in words(format_summary(compliance, "report", "", 120, plain))
+
+
+def test_a_failed_run_says_what_its_outages_did_not_cover(tmp_path):
+    compliance = finished_run(tmp_path, {"SEC-TLS-012": "expired"}).compliance
+    survival = compliance.answers[4].model_copy(update={"notes": ("it has a quorum", "west lost", "cache exempt")})
+    update = {"answers": [survival], "outages": ["pods-west"], "database": "It has a quorum"}
+    screen = words(format_summary(compliance.model_copy(update=update), "report", "", 120, plain))
+    assert f"{survival.figure} (west lost; cache exempt)" in screen
+
+
 @pytest.mark.parametrize(("violated", "is_shown"), [("NET-POD-002", True), ("NET-ROUTE-004", False)])
 def test_a_failed_run_shows_the_state_of_the_database(tmp_path, violated, is_shown):
     run = finished_run(tmp_path, {violated: "wrong"})
     compliance = run.compliance.model_copy(update={"database": "It has a quorum"})
     assert ("Database      It has a quorum" in format_summary(compliance, "report", "", 120, plain)) is is_shown
-    assert ("It has a quorum" in render_html(FinishedRun(run.folder, compliance))) is is_shown
+    for render in (render_html, render_markdown, render_summary):
+        assert ("It has a quorum" in render(FinishedRun(run.folder, compliance))) is is_shown
 
 
 @pytest.mark.parametrize(
