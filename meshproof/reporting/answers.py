@@ -317,7 +317,9 @@ def _with_limits(sentence: str, basis: _Basis, run: _Run) -> str:
         if exempt := database_of(run.plan).single_region:
             sentence += f", apart from {format_list(exempt, limit=len(exempt))}"
     elif nodes := _uncovered_nodes(run.results):
-        return f"Apart from {name_places(nodes)}, {_lower_first(sentence)}"
+        sentence = f"Apart from {name_places(nodes)}, {_lower_first(sentence)}"
+        if not (basis.failed or basis.undecided):
+            return sentence
     reason = _reason_for_doubt(basis, is_prediction=is_prediction)
     return f"{reason} {_lower_first(sentence)}" if reason else sentence
 

@@ -117,3 +117,17 @@ def test_an_absent_node_does_not_hide_that_survival_is_predicted_and_that_data_i
     plan = replace(PLAN, database=replace(PLAN.database, single_region=("cache",)))
     found = answer_questions(results(down, *untested), plan, blocking=["NET-ADDR-013"])[4]
     pytest.LineMatcher([found.figure]).fnmatch_lines(["Predicted, not tested: the data is placed *, apart from cache"])
+
+
+@pytest.mark.parametrize(
+    ("changed", "start"),
+    [
+        ([], "Apart from us-east-1/n1, all 3"),
+        ([row("NET-DNS-005", Outcome.INCONCLUSIVE)], "Some tests had no result, but apart from us-east-1/n1, all 3"),
+    ],
+)
+def test_an_absent_node_does_not_hide_another_gap(changed, start):
+    verdict = conclude(expected="", examined=1, gaps=(), violations=[Finding(NODE, "", "", layer=Layer.AVAILABILITY)])
+    check = CheckResult.of("", "NET-ADDR-013", verdict)
+    down = RequirementResult(CATALOGUE.get("NET-ADDR-013"), verdict.outcome, "", (check,))
+    assert answer_questions(results(down, *changed), PLAN, blocking=["NET-ADDR-013"])[3].figure.startswith(start)
