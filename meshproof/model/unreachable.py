@@ -98,7 +98,7 @@ def attribute_findings(verdict: Verdict, clusters: Iterable[UnreachableCluster])
 
 
 def _as_unobserved(gap: Finding, cluster: UnreachableCluster) -> Finding:
-    if gap.reason or not _depends_on(locate(gap.subject), cluster.region):
+    if gap.reason or not depends_on(locate(gap.subject), cluster.region):
         return gap
     return replace(gap, reason=GapReason.UNOBSERVED)
 
@@ -113,13 +113,13 @@ def _with_attributed_violations(verdict: Verdict, cluster: UnreachableCluster) -
 
 def _attributed(finding: Finding, cluster: UnreachableCluster) -> Finding:
     has_own_cause = finding.setting or finding.layer is Layer.AVAILABILITY
-    if has_own_cause or not _depends_on(locate(finding.subject), cluster.region):
+    if has_own_cause or not depends_on(locate(finding.subject), cluster.region):
         return finding
     cause = f"{cluster.region} is lost"
     return replace(finding, cause=cause, advice=cluster.next_check, symptom_of=REQUIREMENT, effects=())
 
 
-def _depends_on(location: Location, region: str) -> bool:
+def depends_on(location: Location, region: str) -> bool:
     """Return whether a location is in the region or has an end there, and includes no path between other regions."""
     sources = {each.region for each in location.places}
     if location.targets:

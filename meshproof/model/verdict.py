@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass, field, replace
 from enum import Enum
+from ipaddress import IPv4Network
 from typing import Literal, Protocol
 
 from meshproof.model.advice import Advice
@@ -112,6 +113,13 @@ class Setting:
 
 
 @dataclass(frozen=True)
+class Unplanned:
+    """Something that the clusters have and the file lacks. `prefix` has its addresses, if it is known by them."""
+
+    prefix: IPv4Network | None = None
+
+
+@dataclass(frozen=True)
 class Finding:
     """One violation or missing fact.
 
@@ -132,6 +140,9 @@ class Finding:
         refutes: the only questions that it answers with no, of those that list its requirement in `refuted_by`.
         state: that of a subject that is down, whose layer is `Layer.AVAILABILITY`.
         correction: the step of building the mesh that is missing or wrong, if the facts show one.
+        unplanned: set if it would be right in a mesh with one more region.
+        lacks: the other region for which the subject lacks something, if the subject does not refer to that region.
+        is_root: it is about the environment file itself, so no other finding explains it.
         decision: set by the run, in `meshproof.model.decision`.
     """
 
@@ -151,6 +162,9 @@ class Finding:
     advice: Advice | None = None
     state: State | None = None
     correction: Correction | None = None
+    unplanned: Unplanned | None = None
+    lacks: str = ""
+    is_root: bool = False
     decision: Decision | None = field(default=None, compare=False)
 
     def __post_init__(self) -> None:

@@ -133,7 +133,11 @@ class _Prober:
         answer = self._query(f"absent-{secrets.token_hex(4)}.{zone_of(plan, region.name)}")
         if answer["outcome"] == ProbeOutcome.INCONCLUSIVE:
             return None
-        return answer.get("code") in DEFINITIVE_RCODES
+        if answer.get("code") not in DEFINITIVE_RCODES:
+            return False
+        # A cluster that does not forward the zone denies all its names itself.
+        is_denied = plan.database and self._query(headless_name(plan, region.name)).get("code") == "NXDOMAIN"
+        return None if is_denied else True
 
     def _connect_to_database(self, region: RegionPlan) -> bool | None:
         plan = self.fleet.plan

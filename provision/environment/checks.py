@@ -110,6 +110,11 @@ def _check_file(at: Location, path: Path | None, reader: str, *, secret: bool = 
         yield Problem(at, f"is accessible to group or others, so {reader} rejects it", f"chmod 600 {path}", str(path))
 
 
+_NO_UNUSED_CONTEXT = (
+    "a context for this region; other regions use all that it has. If the region was removed, remove its entry"
+)
+
+
 def check_kubeconfigs(environment: Environment) -> Iterator[Problem]:
     """Verify that each region's context exists, verifies TLS and points to a distinct cluster."""
     if environment.provider.kind != "attach" and environment.kubeconfig is None:
@@ -138,7 +143,7 @@ def check_kubeconfigs(environment: Environment) -> Iterator[Problem]:
             continue
         used = {environment.context_of(each) for each in environment.regions if environment.kubeconfig_of(each) == path}
         unused = [name for name in kubeconfig.contexts if name not in used]
-        advice = one_of(context, unused) if unused else "a context for this region; other regions use all that it has"
+        advice = one_of(context, unused) if unused else _NO_UNUSED_CONTEXT
         yield Problem(at, f"is not a context of {kubeconfig.path}", advice, context)
 
 

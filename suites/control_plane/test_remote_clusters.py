@@ -35,7 +35,7 @@ from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import Cni, Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from meshproof.model.sampling import coverage_note
 from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Finding, Findings, Verdict, conclude
+from meshproof.model.verdict import Finding, Findings, Unplanned, Verdict, conclude
 from meshproof.polling import poll
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.global_service import GlobalServiceScenario
@@ -129,7 +129,8 @@ def test_remote_clusters_are_configured(plan: Plan, federation: Federation) -> V
 def _unconfigured_clusters(plan: Plan, region: RegionPlan, names: set[str]) -> Iterator[Finding]:
     for name in sorted(names):
         cause = f"it has no RemoteClusterConfiguration for {name}" if plan.cni is Cni.CALICO_BGP else None
-        yield Finding(ClusterRef(region.name), f"a configuration for {name}", f"{name} is not configured", cause=cause)
+        expected, remote = f"a configuration for {name}", regions_by_mesh_name(plan)[name].name
+        yield Finding(ClusterRef(region.name), expected, f"{name} is not configured", cause=cause, lacks=remote)
 
 
 def _unplanned_clusters(
@@ -141,6 +142,7 @@ def _unplanned_clusters(
             "configurations for planned clusters only",
             f"configuration for {name}{did_you_mean(name, expected)}",
             cause="the name is misspelled, or the cluster has left the mesh",
+            unplanned=Unplanned(),
         )
 
 
@@ -343,9 +345,8 @@ def _unplanned_backends(plan: Plan, views: Sequence[GlobalService]) -> Iterator[
     for view in views:
         unknown = [cluster for cluster in _backend_clusters(view) if cluster not in regions]
         if unknown:
-            yield Finding(
-                _service_ref(view), "backends in planned clusters only", f"backends in {format_list(unknown)}"
-            )
+            observed = f"backends in {format_list(unknown)}"
+            yield Finding(_service_ref(view), "backends in planned clusters only", observed, unplanned=Unplanned())
 
 
 def _stale_backend_warnings(services: Iterable[GlobalService]) -> list[str]:

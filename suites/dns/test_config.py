@@ -71,7 +71,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Findings
+from meshproof.model.verdict import Findings, Unplanned
 from meshproof.suites import skips
 
 MIN_DNS_NODES = 2
@@ -219,6 +219,7 @@ def _unplanned_forward(plan: Plan, dns: Dns, client: str, rule: ZoneForward, nam
         f"only the zones {format_list(planned)} to be forwarded",
         f"unplanned forward at {rule.forward.position}{suggestion}",
         controls=() if hides_service else None,
+        unplanned=None if hides_service else Unplanned(),
     )
 
 

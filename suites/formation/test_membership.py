@@ -45,7 +45,7 @@ from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.measurements import format_counts, format_values
 from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Findings
+from meshproof.model.verdict import Findings, Unplanned
 from meshproof.suites import skips
 
 SHUTDOWN_OFFSET_FRACTION = 0.8
@@ -149,6 +149,7 @@ def _nodes_in_unplanned_regions(
                 describe_database_node(plan, node),
                 f"to be in one of {format_list(names)}",
                 f"its region is {node.region!r}",
+                unplanned=Unplanned(),
             )
 
 
@@ -235,7 +236,14 @@ def _wrong_region_tiers(plan: Plan, nodes: Iterable[DatabaseNode]) -> Iterator[F
                 f"region {member.region}" if member else f"one of {format_list(names)}",
                 f"{observed} (locality {node.locality!r})",
                 cause="the pod has a wrong --locality" if node.region else "the region tier is missing",
+                unplanned=_unplanned_member(plan, node),
             )
+
+
+def _unplanned_member(plan: Plan, node: DatabaseNode) -> Unplanned | None:
+    """Mark a node that neither its pod nor its locality places in a planned region."""
+    is_elsewhere = region_of_node(plan, node) not in ("", *(region.name for region in plan.regions))
+    return Unplanned() if is_elsewhere else None
 
 
 def _wrong_region_list(plan: Plan, known: set[str]) -> Iterator[Finding]:
@@ -247,7 +255,9 @@ def _wrong_region_list(plan: Plan, known: set[str]) -> Iterator[Finding]:
     parts = [f"{format_list(missing)} missing"] if missing else []
     parts += [f"{name} is not planned{did_you_mean(name, names)}" for name in unplanned]
     subject = "the database's regions (" + format_list([*map(RegionRef, missing), *unplanned]) + ")"
-    yield Finding(subject, f"exactly {format_list(names)}", "; ".join(parts))
+    yield Finding(
+        subject, f"exactly {format_list(names)}", "; ".join(parts), unplanned=None if missing else Unplanned()
+    )
 
 
 def _regions_without_nodes(database: Database, nodes: Iterable[DatabaseNode]) -> Iterator[Finding]:
@@ -322,7 +332,8 @@ def _check_advertised_address(plan: Plan, database: Database, node: DatabaseNode
         names = [each.name for each in planned_members(plan, database.pods)]
         observed = f"advertises {node.advertised or 'nothing'}{did_you_mean(host, names)}"
         cause = "--advertise-host is not $(hostname -f), or the pod has no FQDN"
-        found.violations.append(Finding(subject, "its pod's FQDN", observed, cause=cause))
+        unplanned = _unplanned_member(plan, node)
+        found.violations.append(Finding(subject, "its pod's FQDN", observed, cause=cause, unplanned=unplanned))
     elif advertised_port != str(port):
         found.violations.append(
             Finding(describe_database_node(plan, node), f"port {port}", f"advertises {node.advertised}")

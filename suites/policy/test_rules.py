@@ -28,7 +28,7 @@ from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import DATABASE, regions_by_mesh_name
 from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Findings
+from meshproof.model.verdict import Findings, Unplanned
 
 _UNSATISFIABLE = frozenset({"unsatisfiable-selector", "unsatisfiable-by-implicit-labels"})
 """Dead rule reasons: no label set can match."""
@@ -323,7 +323,7 @@ def _unknown_clusters(plan: Plan, peer: _PeerSelector) -> Iterator[Finding]:
     values = peer.values(CLUSTER)
     if values and (unknown := sorted(values.difference(known))):
         guesses = format_list(f"{name}{did_you_mean(name, known)}" for name in unknown)
-        yield Finding(peer.subject, f"clusters of the mesh: {format_list(known)}", guesses)
+        yield Finding(peer.subject, f"clusters of the mesh: {format_list(known)}", guesses, unplanned=Unplanned())
 
 
 def _check_default_cluster(snapshot: PolicySnapshot, peer: _PeerSelector) -> Findings:

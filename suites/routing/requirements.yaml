@@ -194,7 +194,9 @@ requirements:
         Calico: every `peerIP` is the InternalIP of a remote route reflector, and every remote cluster has such a
         BGPPeer. Cilium: the Service exposes the port, and every address is a node of that cluster or a non-node
         address, such as a load balancer, that accepts a TCP connection.
-      violated: An address or port does not match, or a required BGPPeer, address or Service is missing.
+      violated: >-
+        An address or port does not match, or a required BGPPeer, address or Service is missing. An address that no node
+        has is an advisory while the clusters are connected through another one and their pods reach each other.
       inconclusive: >-
         The inventory or peer configuration could not be read, a Calico cluster has no route reflector, or the addresses
         of a connected Cilium endpoint are known only to DNS.
@@ -468,6 +470,7 @@ requirements:
       met: Every remote node is listed under its cluster name, with its InternalIP and all its pod CIDRs.
       violated: >-
         A node or pod CIDR is missing, an address differs, or an entry refers to a deleted node or an unplanned cluster.
+        A deleted node is an advisory while the pods of all clusters reach each other.
       inconclusive: An agent's node list, or a cluster's inventory or pod CIDRs, could not be read.
     next_check: Compare the agent's list of nodes with the CiliumNodes of the remote cluster.
     remedy: >-

@@ -454,7 +454,9 @@ def _wrong_peer_ip(peering: BgpPeering, owner: Node | None, role: str) -> Findin
     expected = f"the InternalIP of a remote {role}"
     if owner is None:
         observed = f"peerIP {peering.peer_ip or 'is empty'}, which belongs to no node"
-        return Finding(subject, expected, observed, cause=f"the {role} was replaced, or peerIP was never set")
+        cause = f"the {role} was replaced, or peerIP was never set"
+        controls = ("NET-ROUTE-006", "NET-POD-002") if peering.peer_ip else None  # its successor may have a BGPPeer
+        return Finding(subject, expected, observed, cause=cause, controls=controls)
     observed = f"peerIP {peering.peer_ip} is node {NodeRef(owner.region, owner.name)}, not a remote {role}"
     return Finding(subject, expected, observed)
 

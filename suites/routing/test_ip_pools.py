@@ -47,7 +47,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
 from meshproof.model.setup import Correction, SetupStep
-from meshproof.model.verdict import Finding, Findings, Verdict, conclude
+from meshproof.model.verdict import Finding, Findings, Unplanned, Verdict, conclude
 from meshproof.suites import skips
 
 TUNNEL_SOURCE_SETS = {
@@ -507,6 +507,7 @@ def _source_deviations(
             f"tunnel packets allowed from {subnet}, the node subnet of {name}",
             f"allowed tunnel sources: {format_list(accepted) or 'none'}",
             cause=f"all tunnel packets from {name} are dropped on ingress",
+            lacks=name,
         )
         for subnet, name in _missing_sources(accepted, plan, inventory, region).items()
     ]
@@ -516,6 +517,7 @@ def _source_deviations(
             "tunnel sources within the planned node subnets",
             f"unplanned tunnel source {source}",
             cause="hosts outside the mesh can inject packets into the pod network",
+            unplanned=Unplanned(source),
         )
         for source in accepted
         if not covers(collapse_addresses(plan.node_cidrs), source)

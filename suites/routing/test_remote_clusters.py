@@ -366,8 +366,10 @@ def _check_endpoint_addresses(
     found = Findings()
     expected = f"addresses of nodes of {remote}"
     if setting.addresses:
+        owners = {node.region for node in inventory.registered_nodes if node.internal_ip in setting.addresses}
+        controls = ("NET-ROUTE-006", "NET-POD-002") if owners == {remote} else None  # the other addresses may suffice
         for observed, cause in _wrong_addresses(inventory, federation, setting, remote):
-            found.violations.append(Finding(subject, expected, observed, cause=cause))
+            found.violations.append(Finding(subject, expected, observed, cause=cause, controls=controls))
     elif _is_connected(federation, setting):
         found.gaps.append(
             Finding(subject, f"the addresses of {setting.host} to be observed", "resolved through DNS only")

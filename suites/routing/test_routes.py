@@ -57,7 +57,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
 from meshproof.model.subjects import Destination, extend_location
-from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude
+from meshproof.model.verdict import Finding, Findings, Setting, Unplanned, Verdict, conclude
 from meshproof.suites import skips
 
 BGP_PROTOCOLS = frozenset({"bird", "12", "bgp"})
@@ -394,7 +394,7 @@ def _unplanned_prefix(
     cause = "an export filter is missing, or a node advertises a prefix that it does not own"
     # A lost session can leave a planned prefix stale, but only a wrong service CIDR adds a foreign one.
     symptom_of = "NET-ADDR-007" if prefixes.is_external(prefix) else ""
-    return Finding(subject, "not advertised", observed, cause=cause, symptom_of=symptom_of)
+    return Finding(subject, "not advertised", observed, cause=cause, symptom_of=symptom_of, unplanned=Unplanned(prefix))
 
 
 def _originators(routing: Routing, prefix: IPv4Network) -> set[NodeKey]:

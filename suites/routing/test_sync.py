@@ -2,11 +2,13 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 from itertools import product
 
 from meshproof import Finding, NodeRef, Plan, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.routing.expected import planned_nodes
+from meshproof.model.advice import NextCheck
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     Addressing,
@@ -23,6 +25,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups
 from meshproof.model.plan import RegionPlan, regions_by_mesh_name
 from meshproof.model.suggestions import did_you_mean
+from meshproof.model.verdict import Unplanned
 
 _OPT_IN = "annotate it with clustermesh.cilium.io/global=true"
 _MISNAMED = "a cluster's name differs from the plan or duplicates another cluster's"
@@ -30,6 +33,13 @@ _MISSED_DELETION = "the agent missed the deletion of the node"
 _MOVED = "the node was replaced or renumbered, and the agent missed the update"
 _LAYERS: dict[str | None, Layer] = {_MOVED: Layer.ADDRESSING}
 _NOT_SYNCED = "the node is missing from its cluster's kvstore, or the agent has not synchronized"
+_UNKNOWN_CLUSTER = "a cluster outside the mesh is treated as a part of it"
+_UNPLANNED: dict[str | None, Unplanned] = dict.fromkeys((_MISNAMED, _UNKNOWN_CLUSTER), Unplanned())
+_BETWEEN_CLUSTERS = "NET-POD-002"
+_CHECK_DELETED = NextCheck(
+    "Check whether the remote cluster still has a CiliumNode of that name. If not, look for the deletion in the logs "
+    "of its clustermesh-apiserver. The entry can misdirect traffic once another node gets its pod CIDR."
+)
 
 
 @requirement("NET-ROUTE-019", needs=["cilium-agents"], supplementary=True)
@@ -113,7 +123,10 @@ def _node_list_findings(inventory: Inventory, deviations: Iterable[tuple[NodeKey
     for affected, problems in group_by_location(deviations):
         for target, expected, observed, cause in problems:
             subject = "agents on " + describe_nodes(affected, inventory) + ": node " + target
-            yield Finding(subject, expected, observed, cause=cause, layer=_LAYERS.get(cause))
+            finding = Finding(subject, expected, observed, cause=cause, layer=_LAYERS.get(cause))
+            if cause == _MISSED_DELETION:
+                finding = replace(finding, controls=(_BETWEEN_CLUSTERS,), advice=_CHECK_DELETED)
+            yield replace(finding, unplanned=_UNPLANNED.get(cause))
 
 
 @requirement("NET-ROUTE-015", needs=["cilium", "cilium-agents"])
@@ -136,7 +149,13 @@ def test_tunnel_peers_are_in_node_subnets(plan: Plan, inventory: Inventory, fede
         what="remote tunnel peers",
         measured=format_groups((entry.cluster, entry.address) for entry, _ in distinct_rows(federation.nodes)),
         violations=[
-            Finding("agents on " + describe_nodes(agents, inventory), expected, observed, cause=cause)
+            Finding(
+                "agents on " + describe_nodes(agents, inventory),
+                expected,
+                observed,
+                cause=cause,
+                unplanned=_UNPLANNED.get(cause),
+            )
             for agents, failures in group_by_location(deviations)
             for observed, expected, cause in failures
         ],
@@ -164,11 +183,12 @@ def _subnets_without_peer(
 
 def _unplanned_peers(plan: Plan, peers: Iterable[KnownNode]) -> Iterator[tuple[str, str, str]]:
     """Yield (observed, expected, cause) for each tunnel peer outside all node subnets."""
-    subnets = plan.node_cidrs
+    subnets, regions = plan.node_cidrs, regions_by_mesh_name(plan)
     for entry in peers:
         if not any(entry.address in subnet for subnet in subnets):
             actual = f"{entry.address} ({entry.cluster}/{entry.name})"
-            yield actual, "peers in planned node subnets only", "a host outside the mesh is treated as a node"
+            cause = "a host outside the mesh is treated as a node" if entry.cluster in regions else _UNKNOWN_CLUSTER
+            yield actual, "peers in planned node subnets only", cause
 
 
 @requirement("NET-ROUTE-020", needs=["cilium", "cilium-agents"])
@@ -236,7 +256,7 @@ def _identity_findings(
     for agents, failures in group_by_location(deviations):
         for cluster, expected, observed, cause in failures:
             subject = "agents on " + describe_nodes(agents, inventory) + ": " + remote_ref(plan, cluster)
-            yield Finding(subject, expected, observed, cause=cause)
+            yield Finding(subject, expected, observed, cause=cause, unplanned=_UNPLANNED.get(cause))
 
 
 def _unconfirmed_shortfalls(plan: Plan, federation: Federation) -> Iterator[Finding]:

@@ -26,6 +26,7 @@ from meshproof.model.unreachable import REQUIREMENT, attribute_findings
 from meshproof.model.verdict import Outcome, Verdict, not_tested
 from meshproof.probes.observers.observer import needs_of
 from meshproof.reporting.aggregation import CheckResult, aggregate_results
+from meshproof.reporting.changed_regions import with_changed_regions
 from meshproof.reporting.compliance import Report, build_compliance
 from meshproof.reporting.gate import Gate
 from meshproof.reporting.loader import FactReader
@@ -91,9 +92,11 @@ class WholeReplay:
         plan, facts = self.fleet.plan, FactReader(self.run.facts)
         inventory = facts.read("inventory", Inventory) or Inventory((), (), ())
         losses = traced_losses((facts.read(TRACES, Traces) or Traces()).traces)
+        selected, checks = with_unreachable(list(selected_checks().values()), self.results, self.unreachable)
         results = aggregate_results(
             self.catalogue,
-            *with_unreachable(list(selected_checks().values()), self.results, self.unreachable),
+            selected,
+            with_changed_regions(checks, plan, facts, self.unreachable),
             lost={},
             fleet=self.fleet,
             narrowed=False,

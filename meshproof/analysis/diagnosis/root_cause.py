@@ -16,9 +16,10 @@ is a state that the network can cause, such as a failing readiness probe: see `_
 An object that shows a step of the set-up to be missing or wrong (`Finding.correction`) follows only from the address
 plan, and explains its linked effects whatever their layers are.
 
-A root cause is a violation that follows from nothing. What is down comes first, then the earliest step, then the one
-that explains most others. A setting comes before a measurement without a layer that has an effect in common with it.
-Ties go to one that affects service, then to the lowest layer, then to one that names a setting.
+A root cause is a violation that follows from nothing. What is down comes first, then an outdated environment file,
+then the earliest step, then the one that explains most others. A setting comes before a measurement without a layer
+that has an effect in common with it. Ties go to one that affects service, then to the lowest layer, then to one
+that names a setting.
 
 An end-to-end measurement is ranked by the layer of its requirement. Its failure does not show which layer is broken, so
 reports name one only if there is other evidence: see `Violation.shown_layer`.
@@ -105,6 +106,11 @@ class Violation:
         return self.layer is Layer.AVAILABILITY
 
     @property
+    def is_root(self) -> bool:
+        """Whether it says that the environment file is outdated."""
+        return any(located.finding.is_root for located in self.findings)
+
+    @property
     def is_advisory(self) -> bool:
         """Whether none of its findings fails the default gate."""
         return bool(self.findings) and all(each.finding.status.is_advisory for each in self.findings)
@@ -175,7 +181,7 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
         has_stopped = item.is_down and not item.is_read  # what was never installed is a step like the others
         # A failed measurement that shows no layer is only a guess at what a setting is known to cause.
         is_guess = not (item.shown_layer or item.setting) and not explained_by_settings.isdisjoint(effects[item])
-        return not has_stopped, position, is_guess, -len(effects[item]), *ties
+        return not has_stopped, not item.is_root, position, is_guess, -len(effects[item]), *ties
 
     roots: list[RootCause] = []
     covered: set[Violation] = set()
@@ -186,6 +192,8 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
         if is_minor and roots:  # it is reported as a root cause only if it ranks first
             continue
         same_fault = _violations_of_same_fault(item, unexplained)
+        if item.is_advisory:  # a risk is not a second cause of what is down
+            effects[item] -= {effect for effect in effects[item] if any(cause.is_down for cause in causes[effect])}
         covered |= effects[item] | same_fault
         same_step = {other for other in same_fault - {item} if item.step and other.step is item.step}
         same_node = {other for other in same_fault - {item} if item.nodes & other.nodes}
@@ -277,7 +285,7 @@ def _grouping_key(part: Violation) -> Hashable:
     """
     is_path = part.requirement.per_path and all(len(each.ends) == 2 for each in part.extents)
     named = part.setting, frozenset(part.objects), part.step, part.is_read
-    return named, part.effects, part.symptom_of, part.is_down, part.state, is_path
+    return named, part.effects, part.symptom_of, part.is_down, part.is_root, part.state, is_path
 
 
 def locate_violation(
@@ -405,7 +413,7 @@ def _violations_of_same_fault(first: Violation, unexplained: Sequence[Violation]
 
 
 def _may_be_same_fault(one: Violation, other: Violation) -> bool:
-    if other.is_read and other.step is not one.step:
+    if one.is_root or other.is_root or (other.is_read and other.step is not one.step):
         return False
     if _have_different_settings(one, other):
         return False
@@ -462,6 +470,11 @@ def _directly_linked(cause: Violation, effect: Violation) -> bool:
 
 def _link(cause: Violation, effect: Violation) -> Link:
     """Return whether `cause` explains `effect`, and why. The first rule that matches decides."""
+    if effect.is_root:
+        return Link(False, "no fault explains that the environment file is outdated")
+    if cause.is_root:
+        is_attributed = effect.symptom_of == cause.requirement.id and effect.effects == ()
+        return Link(is_attributed, "only what was attributed to an outdated environment file follows from it")
     if effect.is_down:
         return _link_to_down(cause, effect)
     if effect.is_read and not _supplies_values(cause, effect):

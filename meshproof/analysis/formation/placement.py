@@ -85,7 +85,8 @@ def loses_quorum(
     Voters of unknown region count as lost. With `spared`, each region loses only one node, which is none of those.
     """
     hit = [x.region for x in unit.replicas if x.voter and x.region in regions and x.node not in (spared or ())]
-    if spared is None and has_primary(database) and 2 * len(regions) >= len(plan.regions):
+    all_regions = max(len(plan.regions), len({replica.region for replica in unit.replicas} - {""}))
+    if spared is None and has_primary(database) and 2 * len(regions) >= all_regions:
         return True  # Patroni's DCS has one member per region, and needs a majority
     voters = [replica.region for replica in unit.replicas if replica.voter]
     left = len(voters) - voters.count("") - len(hit if spared is None else set(hit))

@@ -4,9 +4,11 @@
 # The state:
 #   file          `replicas` and `replicas_by_region`; by default, two pods in each region
 #   nodes         by ID: attributes of the double's Node; `gossip: false`; `pod`: `absent`, `unready` or an exit code
+#   database regions  those of the database `shop`; by default, the first three
 #   hidden        metrics that /_status/vars shows only with `?visibility=all`
 #   expires       days from now, for `node`, `client`, `ca` and `old ca`. The last one adds that CA to ca.crt.
 #   old ca signs  the IDs of nodes, and `client`
+#   renewed       the IDs of the nodes to which `expires.node` does not apply
 #   without       families to leave out of the recording
 #   isolated      a node whose probes are all lost
 #   edits         as in ../edges
@@ -109,7 +111,43 @@ a dead member was never decommissioned:
   causes: [DB-FORM-001]
   says: ["node 6: is dead"]
 
+# --- Add and remove a region. test_lab_runs.py has the changes of the network. ---
+
+a region was added:
+  nodes: {7: {}, 8: {}}
+  exit: 1
+  causes: [DB-FORM-001]
+  says:
+  - "the environment file: lacks a region, since the database has 2 live members in us-west-2"
+  - Cross-cluster DNS yes
+  omits: [Also violated, Quorum and survival no]
+
+a region was added, and a member of another is down:
+  nodes: {6: {live: false, pod: 10}, 7: {}, 8: {}}
+  exit: 1
+  causes: [DB-FORM-004, DB-FORM-001]
+  says: [that code means a full disk, lacks a region, 7 of 8 members are live]
+
+a region was removed, but not dropped from a database:
+  database regions: [us-east-1, us-east-2, us-west-1, us-west-2]
+  nodes: {7: &decommissioned {membership: decommissioned, live: false, gossip: false}, 8: *decommissioned}
+  exit: 0
+  causes: [DB-FORM-003]
+  says: ["the region us-west-2 of shop: has no nodes"]
+
 # --- Rolling upgrade ---
+
+a member restarts with the new release:
+  nodes: {4: {tag: v26.1.0, ready: 503, pod: unready}, 6: {tag: v26.1.0}}
+  exit: 1
+  causes: [DB-FORM-004, DB-FORM-009]
+  says: [us-east-2/cockroachdb-1, "Cross-cluster DNS yes"]
+  omits: [Root cause 2]
+  refuses outages: true
+
+all members have the new release:
+  nodes: {1: &new {tag: v26.1.0}, 2: *new, 3: *new, 4: *new, 5: *new, 6: *new}
+  exit: 0
 
 half of the members have the new release:
   nodes: {2: {tag: v26.1.0}, 4: {tag: v26.1.0}, 6: {tag: v26.1.0}}
@@ -148,6 +186,14 @@ the only CA has expired:
   expires: {ca: -1}
   exit: 1
   causes: [SEC-TLS-012]
+
+half of the members have renewed a certificate that ends soon:
+  expires: {node: 2}
+  renewed: [1, 3, 5]
+  exit: 1
+  causes: [SEC-TLS-012]
+  says: [cockroachdb-1]
+  omits: [cockroachdb-0]
 
 # https://github.com/cockroachdb/helm-charts/issues/190
 our client certificate ends tomorrow:
@@ -213,3 +259,12 @@ a route reflector has a new address, and calico-node keeps the old one:
   exit: 1
   causes: [NET-ROUTE-005]
   says: ["us-west-1-node-1 has the address 10.2.1.77, but Calico has 10.2.1.10 for it"]
+
+the BGPPeers of a replaced route reflector remain:
+  edits:
+  - configuration.peerings[peer_ip=10.2.1.10] copied {name=old, peer_ip=10.2.1.77}
+  - routing.sessions[region=us-east-1][peer_address=10.2.1.10] copied {peer_address=10.2.1.77, state=Connect}
+  - routing.sessions[region=us-east-2][peer_address=10.2.1.10] copied {peer_address=10.2.1.77, state=Connect}
+  exit: 0
+  causes: [NET-ROUTE-007]
+  says: ["peerIP 10.2.1.77, which belongs to no node"]

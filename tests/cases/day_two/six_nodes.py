@@ -1,7 +1,8 @@
 """Put a CockroachDB of six nodes on a recording of a healthy mesh, in the state that a case describes.
 
 The nodes are the double, behind TLS on loopback: 1 and 2 in the first region, 3 and 4 in the second, 5 and 6 in the
-third. The real agent, TLS observer and CockroachDB client examine them. The recording's network policy is left out.
+third. A case can add 7 and 8, in a fourth region whose cluster the run does not read. The real agent, TLS observer and
+CockroachDB client examine them. The recording's network policy is left out.
 """
 
 import re
@@ -38,6 +39,7 @@ from tests.unit.probes.database.cockroachdb.wire_double import TEXT, Table
 
 TAG = "v25.4.2"
 FIRST_POD = "cockroachdb-0"
+FOURTH_REGION = "us-west-2"
 TLS_HANDSHAKE = b"\x16"
 HTTP2_SETTINGS = bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])
 
@@ -47,16 +49,17 @@ class SixNodes(ClusterDouble):
 
     def __init__(self, case, plan, folder):
         super().__init__(TAG, folder / "rows")
-        regions = [region.name for region in plan.regions]
+        regions = [region.name for region in plan.regions[:3]]
         self.nodes, self.hidden = [], case.get("hidden", ())
-        for number in range(1, 7):
-            region, pod = regions[(number - 1) // 2], f"cockroachdb-{(number - 1) % 2}"
-            node = Node(number, region, TAG, advertised=f"{plan.database.pod_fqdn(region, pod)}:26257")
-            vars(node).update({"pod": "ready", "name": pod, "gossip": True} | case.get("nodes", {}).get(number, {}))
+        for number in sorted({*range(1, 7), *case.get("nodes", ())}):
+            region, pod = (*regions, FOURTH_REGION)[(number - 1) // 2], f"cockroachdb-{(number - 1) % 2}"
+            node = Node(number, region, TAG, advertised=f"{pod}.cockroachdb.{region}.svc.cluster.local:26257")
+            state = {"pod": "ready" if region in regions else "absent", "name": pod, "gossip": True}
+            vars(node).update(state | case.get("nodes", {}).get(number, {}))
             self.nodes.append(node)
         for unit in self.ranges:
             unit.voters = (1, 2, 3, 4, 5)
-        self.databases["shop"] = (regions[0], tuple(regions), "region")
+        self.databases["shop"] = (regions[0], tuple(case.get("database regions", regions)), "region")
         self.cluster_id = dict.fromkeys(regions, "3f0b5d5e-7a53-4d0e-9a53-b9a4d7f8c1aa")
 
     def execute(self, region, client, statement, arguments):
@@ -137,7 +140,7 @@ class Certificates:
 
     def __init__(self, case, folder):
         self.days, self.folder = case.get("expires", {}), folder
-        self.old_signs = case.get("old ca signs", ())
+        self.old_signs, self.renewed = case.get("old ca signs", ()), case.get("renewed", ())
         self.new = self.old = self._authority("ca")
         if "old ca" in self.days:
             self.old = self._authority("old ca")
@@ -151,7 +154,7 @@ class Certificates:
 
     def node_pair(self, database, node):
         names, folder = pki.node_certificate_sans(database, node.region), self._subfolder(str(node.number))
-        with self._lifetime("node", 365):
+        with self._lifetime("renewed" if node.number in self.renewed else "node", 365):
             return self._signer(node.number).issue("node", usages=double.NODE_USAGES, names=names, folder=folder)
 
     def _signer(self, holder):

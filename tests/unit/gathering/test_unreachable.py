@@ -86,6 +86,21 @@ def test_a_region_that_refuses_a_connection_is_alive(monkeypatch, outcome, answe
     assert (bool(found.answering), found.lost) == (answers, lost)
 
 
+@pytest.mark.parametrize(("service", "answering"), [("NOERROR", ("DNS",)), ("NXDOMAIN", ())])
+def test_a_zone_that_is_not_forwarded_shows_nothing_of_its_region(monkeypatch, service, answering):
+    def run_operation(_cluster, _pod, operation):
+        if "batches" in operation:
+            return {"batches": [{"columns": {"outcome": {"values": ["inconclusive"], "index": [0]}}}]}
+        name = operation["queries"][0][2]
+        return {"answers": [{"outcome": "open", "code": "NXDOMAIN" if name.startswith("absent-") else service}]}
+
+    monkeypatch.setattr(region_liveness, "run_operation", run_operation)
+    monkeypatch.setattr(region_liveness, "read_configuration", lambda _: Mock(peerings=()))
+    pod = ProbePod(B, "node", "meshproof", "probe", False, PLAN.region(B).pod_cidrs[0][1], 40000)
+    found = region_liveness.ask_other_regions(Clusters(FLEET, "run"), ProbeSet("run", "meshproof", "", (pod,)), A)
+    assert found.answering == answering
+
+
 def at_start():
     return list(unreachable.find_unreachable(FLEET, Mock()))
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from ipaddress import IPv4Network
 from itertools import islice
 
 from meshproof.analysis.formation.members import database_of
@@ -21,7 +22,7 @@ from meshproof.model.facts import Enforcement, Gap, Participant, PeerKind, Polic
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.plan import DATABASE, AllowedFlow, Plan
 from meshproof.model.subjects import RegionRef
-from meshproof.model.verdict import Finding
+from meshproof.model.verdict import Finding, Unplanned
 
 _INPUTS = ("objects", "endpoints", "namespaces", "accounts", "services", "settings")
 _EXPECTED = "the policy objects to allow only what policy.allow declares"
@@ -172,6 +173,7 @@ def _finding(snapshot: PolicySnapshot, excess: ExcessFlows, probe: WitnessProbe 
         f"witness: {source} -> {target}, {witness.packet}; {_describe_probe(probe)}",
         cause=cause,
         setting=allowing_rule(snapshot, pod.cluster, excess.rule),
+        unplanned=Unplanned(IPv4Network(witness.address)) if witness.address.version == 4 else None,
     )
 
 

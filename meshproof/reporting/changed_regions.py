@@ -1,0 +1,127 @@
+"""Report an added or removed region as the one cause of what differs from the environment file because of it."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from meshproof.analysis.diagnosis.changed_regions import AddedRegions, MeshExtent, RemovedRegion
+from meshproof.analysis.diagnosis.root_cause import LocatedFinding
+from meshproof.model.advice import NextCheck
+from meshproof.model.cidr import covers
+from meshproof.model.facts import Addressing, Database, Federation, MeshConfiguration
+from meshproof.model.layer import Layer
+from meshproof.model.plan import Plan
+from meshproof.model.subjects import RegionRef, locate
+from meshproof.model.unreachable import REQUIREMENT, UnreachableCluster, depends_on
+from meshproof.model.verdict import Decision, Finding, Status
+from meshproof.reporting.aggregation import CheckResult
+from meshproof.reporting.loader import FactReader
+
+_PREFERRED = {REQUIREMENT: -2, "DB-FORM-001": -1}
+"""The requirements about the regions and the members come before the others."""
+
+_DIFFERS = Decision(Status.FAILS, "it differs from the environment file")
+_EXPECTED = "the regions of the mesh"
+_ADD = (
+    "run `meshproof init` with a `--context` for every region, and copy each line that names the new one into the "
+    "file. Then repeat `meshproof rbac FILE --apply` and `meshproof kubeconfig FILE`."
+)
+
+
+def mesh_extent(plan: Plan, facts: FactReader, unreachable: Sequence[UnreachableCluster]) -> MeshExtent:
+    """Return the facts of a finished run that show which regions the mesh has."""
+    return MeshExtent(
+        plan,
+        unreachable,
+        facts.read("database", Database),
+        facts.read("configuration", MeshConfiguration),
+        facts.read("addressing", Addressing),
+        facts.read("federation", Federation),
+    )
+
+
+def with_changed_regions(
+    results: Sequence[CheckResult], plan: Plan, facts: FactReader, unreachable: Sequence[UnreachableCluster]
+) -> Sequence[CheckResult]:
+    """Return the results with the change as a finding, and its symptoms attributed to it. No verdict changes."""
+    if not any(result.violations and not result.advisory for result in results):
+        return results
+    extent = mesh_extent(plan, facts, unreachable)
+    for removed in extent.removed():
+        results = _with_removed(results, removed)
+    added = extent.added()
+    return _with_added(results, added) if added else results
+
+
+def _with_added(results: Sequence[CheckResult], added: AddedRegions) -> Sequence[CheckResult]:
+    def follows(finding: Finding) -> bool:
+        unplanned = finding.unplanned
+        return unplanned is not None and (unplanned.prefix is None or covers(added.cidrs, unplanned.prefix))
+
+    cause, advice = "a region was added", f"If that is intended, {_ADD}"
+    if not added.has_members:
+        cause = "a region was added, or its removal is not finished"
+        advice = f"If it is being removed, check what the clusters still have of it. If it is new, {_ADD}"
+    observed = f"lacks a region, since {added.evidence}"
+    change = Finding("the environment file", _EXPECTED, observed, cause=cause, advice=NextCheck(advice))
+    return _attributed(results, change, follows)
+
+
+def _with_removed(results: Sequence[CheckResult], removed: RemovedRegion) -> Sequence[CheckResult]:
+    region = removed.region
+
+    def follows(finding: Finding) -> bool:
+        return finding.lacks == region or depends_on(locate(finding.subject), region)
+
+    change = Finding(
+        RegionRef(region),
+        _EXPECTED,
+        f"the file still lists this region, but it does not respond, {removed.evidence}",
+        cause="the region was removed",
+        layer=Layer.AVAILABILITY,
+        advice=NextCheck(
+            f"If that is intended, remove {region} from `regions`, and from each other key of the file that names it. "
+            "Then repeat `meshproof rbac FILE --apply`."
+        ),
+    )
+    return _attributed(results, change, follows)
+
+
+def _attributed(
+    results: Sequence[CheckResult], change: Finding, follows: Callable[[Finding], bool]
+) -> Sequence[CheckResult]:
+    """Put `change` in place of the symptoms in one failed result, and make those in the others follow from it."""
+
+    def fails(result: CheckResult) -> bool:
+        return any(follows(located.finding) and located.finding.status is Status.FAILS for located in result.violations)
+
+    first = min(filter(fails, results), key=lambda result: _PREFERRED.get(result.requirement, 0), default=None)
+    if first is None:
+        return results
+
+    def as_symptom(finding: Finding) -> Finding:
+        if not follows(finding):
+            return finding
+        own = replace(finding, setting=None, correction=None, layer=None, effects=(), refutes=())
+        return replace(own, cause=change.cause, advice=change.advice, symptom_of=first.requirement)
+
+    def attribute(result: CheckResult) -> CheckResult:
+        if result is first:
+            return _starting_with(result, replace(change, refutes=(), is_root=True, decision=_DIFFERS), follows)
+        if not any(follows(located.finding) for located in result.violations):
+            return result
+        violations = tuple(replace(located, finding=as_symptom(located.finding)) for located in result.violations)
+        findings = tuple(map(as_symptom, result.findings))
+        return replace(result, violations=violations, findings=findings, cause=violations[0].finding.cause or "")
+
+    return list(map(attribute, results))
+
+
+def _starting_with(result: CheckResult, change: Finding, replaces: Callable[[Finding], bool]) -> CheckResult:
+    others = [located for located in result.violations if not replaces(located.finding)]
+    return replace(
+        result,
+        reason=f"{change.subject}: {change.observed}",
+        cause=change.cause or "",
+        findings=(change, *(finding for finding in result.findings if not replaces(finding))),
+        violations=(LocatedFinding(change, locate(change.subject)), *others),
+    )
