@@ -1,6 +1,6 @@
 """Report an added or removed region as the one cause of what differs from the environment file because of it."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 
 from meshproof.analysis.diagnosis.changed_regions import AddedRegions, MeshExtent, RemovedRegion
@@ -22,8 +22,8 @@ _PREFERRED = {REQUIREMENT: -2, "DB-FORM-001": -1}
 _DIFFERS = Decision(Status.FAILS, "it differs from the environment file")
 _EXPECTED = "the regions of the mesh"
 _ADD = (
-    "run `meshproof init` with a `--context` for every region, and copy each line that names the new one into the "
-    "file. Then repeat `meshproof rbac FILE --apply` and `meshproof kubeconfig FILE`."
+    "run `meshproof init` with a `--context` for every region, and copy the new one's entries under `regions` and "
+    "`database` into the file. Then repeat `meshproof rbac FILE --apply` and `meshproof kubeconfig FILE`."
 )
 
 
@@ -53,8 +53,8 @@ def with_changed_regions(
 
 
 def _with_added(results: Sequence[CheckResult], added: AddedRegions) -> Sequence[CheckResult]:
-    def follows(finding: Finding) -> bool:
-        unplanned = finding.unplanned
+    def follows(located: LocatedFinding) -> bool:
+        unplanned = located.finding.unplanned
         return unplanned is not None and (unplanned.prefix is None or covers(added.cidrs, unplanned.prefix))
 
     cause, advice = "a region was added", f"If that is intended, {_ADD}"
@@ -69,17 +69,17 @@ def _with_added(results: Sequence[CheckResult], added: AddedRegions) -> Sequence
 def _with_removed(results: Sequence[CheckResult], removed: RemovedRegion) -> Sequence[CheckResult]:
     region = removed.region
 
-    def follows(finding: Finding) -> bool:
-        return finding.lacks == region or depends_on(locate(finding.subject), region)
+    def follows(located: LocatedFinding) -> bool:
+        return located.finding.lacks == region or depends_on(located.location, region)
 
     change = Finding(
         RegionRef(region),
         _EXPECTED,
-        f"the file still lists this region, but it does not respond, {removed.evidence}",
-        cause="the region was removed",
+        f"the file still lists this region, but {removed.evidence}",
+        cause="its API server does not respond either, as after the removal of a region",
         layer=Layer.AVAILABILITY,
         advice=NextCheck(
-            f"If that is intended, remove {region} from `regions`, and from each other key of the file that names it. "
+            f"If that is intended, remove the entries of {region} under `regions` and `database` from the file. "
             "Then repeat `meshproof rbac FILE --apply`."
         ),
     )
@@ -87,41 +87,47 @@ def _with_removed(results: Sequence[CheckResult], removed: RemovedRegion) -> Seq
 
 
 def _attributed(
-    results: Sequence[CheckResult], change: Finding, follows: Callable[[Finding], bool]
+    results: Sequence[CheckResult], change: Finding, follows: Callable[[LocatedFinding], bool]
 ) -> Sequence[CheckResult]:
     """Put `change` in place of the symptoms in one failed result, and make those in the others follow from it."""
 
     def fails(result: CheckResult) -> bool:
-        return any(follows(located.finding) and located.finding.status is Status.FAILS for located in result.violations)
+        return any(follows(located) and located.finding.status is Status.FAILS for located in result.violations)
 
     first = min(filter(fails, results), key=lambda result: _PREFERRED.get(result.requirement, 0), default=None)
     if first is None:
         return results
-
-    def as_symptom(finding: Finding) -> Finding:
-        if not follows(finding):
-            return finding
-        own = replace(finding, setting=None, correction=None, layer=None, effects=(), refutes=())
-        return replace(own, cause=change.cause, advice=change.advice, symptom_of=first.requirement)
-
-    def attribute(result: CheckResult) -> CheckResult:
+    change = replace(change, refutes=(), is_root=True, decision=_DIFFERS)
+    attributed = []
+    for result in results:
+        symptoms = {located.finding for located in result.violations if follows(located)}
         if result is first:
-            return _starting_with(result, replace(change, refutes=(), is_root=True, decision=_DIFFERS), follows)
-        if not any(follows(located.finding) for located in result.violations):
-            return result
-        violations = tuple(replace(located, finding=as_symptom(located.finding)) for located in result.violations)
-        findings = tuple(map(as_symptom, result.findings))
-        return replace(result, violations=violations, findings=findings, cause=violations[0].finding.cause or "")
-
-    return list(map(attribute, results))
+            attributed.append(_replace_symptoms(result, symptoms, change))
+        else:
+            attributed.append(_mark_symptoms(result, symptoms, change, first.requirement) if symptoms else result)
+    return attributed
 
 
-def _starting_with(result: CheckResult, change: Finding, replaces: Callable[[Finding], bool]) -> CheckResult:
-    others = [located for located in result.violations if not replaces(located.finding)]
+def _replace_symptoms(result: CheckResult, symptoms: Collection[Finding], change: Finding) -> CheckResult:
+    others = [located for located in result.violations if located.finding not in symptoms]
     return replace(
         result,
         reason=f"{change.subject}: {change.observed}",
         cause=change.cause or "",
-        findings=(change, *(finding for finding in result.findings if not replaces(finding))),
+        findings=(change, *(finding for finding in result.findings if finding not in symptoms)),
         violations=(LocatedFinding(change, locate(change.subject)), *others),
     )
+
+
+def _mark_symptoms(result: CheckResult, symptoms: Collection[Finding], change: Finding, cause: str) -> CheckResult:
+    """A symptom explains nothing, refutes no answer, and shows no object to be wrong."""
+
+    def mark(finding: Finding) -> Finding:
+        if finding not in symptoms:
+            return finding
+        finding = replace(finding, setting=None, correction=None, layer=None, effects=(), refutes=())
+        return replace(finding, cause=change.cause, advice=change.advice, symptom_of=cause)
+
+    violations = tuple(replace(located, finding=mark(located.finding)) for located in result.violations)
+    findings = tuple(map(mark, result.findings))
+    return replace(result, violations=violations, findings=findings, cause=violations[0].finding.cause or "")
