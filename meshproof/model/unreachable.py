@@ -113,7 +113,8 @@ def _with_attributed_violations(verdict: Verdict, cluster: UnreachableCluster) -
 
 def _attributed(finding: Finding, cluster: UnreachableCluster) -> Finding:
     has_own_cause = finding.setting or finding.layer is Layer.AVAILABILITY
-    if has_own_cause or not depends_on(locate(finding.subject), cluster.region):
+    is_about_region = finding.lacks == cluster.region or depends_on(locate(finding.subject), cluster.region)
+    if has_own_cause or not is_about_region:
         return finding
     cause = f"{cluster.region} is lost"
     return replace(finding, cause=cause, advice=cluster.next_check, symptom_of=REQUIREMENT, effects=())

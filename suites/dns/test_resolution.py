@@ -1,7 +1,7 @@
 """Verify the DNS responses that pods in each cluster receive for local and remote names (NET-DNS)."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from ipaddress import IPv4Address
@@ -73,7 +73,7 @@ def test_database_names_resolve(plan: Plan, dns: Dns) -> Verdict:
     """Verify the records of the database's pods and Services in every cluster (NET-DNS-006)."""
     unlisted = _listing_gaps(dns)
     responses = _database_responses(dns, unlisted)
-    violations = _group_deviations(_wrong_records(plan, dns, responses), "database names")
+    violations = _check_records(plan, dns, responses)
     violations += _missing_public_services(plan, dns, responses)
     delays, unconfirmed = _check_lookup_delays(plan, dns)
     has_ipv6 = any(response.purpose is QueryPurpose.IPV6 for response in dns.responses)
@@ -109,6 +109,20 @@ def _missing_public_services(plan: Plan, dns: Dns, responses: Iterable[DnsRespon
     for region in sorted(queried - existing):
         observed = f"Service {public(region)} not found"
         yield Finding(ClusterRef(region), "a Service for SQL clients", observed, refutes=())
+
+
+def _check_records(plan: Plan, dns: Dns, responses: Sequence[DnsResponse]) -> list[Finding]:
+    """Group the wrong records. That a Service without pods has none does not show that DNS fails."""
+    with_pods = {member.region for member in dns.members}
+
+    def is_empty_service(response: DnsResponse) -> bool:
+        is_headless = response.purpose is QueryPurpose.DATABASE_MEMBERS
+        return is_headless and response.code == "NXDOMAIN" and response.region not in with_pods
+
+    others = [response for response in responses if not is_empty_service(response)]
+    refuting = {finding.subject for finding in _group_deviations(_wrong_records(plan, dns, others), "database names")}
+    findings = _group_deviations(_wrong_records(plan, dns, responses), "database names")
+    return [finding if finding.subject in refuting else replace(finding, refutes=()) for finding in findings]
 
 
 def _wrong_records(plan: Plan, dns: Dns, responses: Iterable[DnsResponse]) -> Iterator[Deviation]:

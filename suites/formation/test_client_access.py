@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from meshproof import Finding, ObjectRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.formation.connections import stand_in_remark
-from meshproof.analysis.formation.members import database_of, database_region_gaps, host_of
+from meshproof.analysis.formation.members import database_of, database_region_gaps, host_of, region_of_node
 from meshproof.analysis.formation.refusals import explain_rejection
 from meshproof.analysis.service.health import check_canaries
 from meshproof.model.advice import NextCheck
@@ -13,10 +13,11 @@ from meshproof.model.facts import (
     CrossRegionRead,
     Database,
     Gateway,
+    NodeRole,
 )
 from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_durations, format_groups
-from meshproof.model.verdict import Findings
+from meshproof.model.verdict import Findings, Unplanned
 
 LICENCE_WARNING_DAYS = 30
 
@@ -91,7 +92,7 @@ def test_every_region_reads_and_writes(plan: Plan, database: Database) -> Verdic
     found = Findings(gaps=gap_findings(database.gaps, "gateways", "cross_region_reads"))
     for region in plan.regions:
         gateways = [gateway for gateway in database.gateways if gateway.region == region.name]
-        found.add(_check_clients(region.name, gateways, has_gaps=bool(found.gaps)))
+        found.add(_check_clients(region.name, gateways, _unplanned_primary(plan, database), has_gaps=bool(found.gaps)))
     reads = {(read.written_in, read.read_in): read for read in database.cross_region_reads}
     for source, target in plan.ordered_pairs():
         read = reads.get((source.name, target.name))
@@ -112,7 +113,13 @@ def test_every_region_reads_and_writes(plan: Plan, database: Database) -> Verdic
     )
 
 
-def _check_clients(region: str, gateways: Sequence[Gateway], *, has_gaps: bool) -> Findings:
+def _unplanned_primary(plan: Plan, database: Database) -> Unplanned | None:
+    """Mark a primary outside the planned regions. The run connects only to those, so it cannot write."""
+    regions = {region_of_node(plan, node) for node in database.nodes if node.role is NodeRole.PRIMARY}
+    return Unplanned() if regions - {"", *(region.name for region in plan.regions)} else None
+
+
+def _check_clients(region: str, gateways: Sequence[Gateway], primary: Unplanned | None, *, has_gaps: bool) -> Findings:
     """Check that a read and a write succeeded in a region. A missing result is reported only as the first gap."""
     subject = "clients in " + RegionRef(region)
     detail, code = _first_error(gateways)
@@ -124,7 +131,8 @@ def _check_clients(region: str, gateways: Sequence[Gateway], *, has_gaps: bool) 
         if refusal := explain_rejection(detail, code):
             found.gaps.append(Finding(subject, f"successful {operation}", refusal))
         elif False in outcomes:
-            found.violations.append(Finding(subject, f"successful {operation}", detail or f"all {operation} failed"))
+            observed, unplanned = detail or f"all {operation} failed", primary if operation == "writes" else None
+            found.violations.append(Finding(subject, f"successful {operation}", observed, unplanned=unplanned))
         elif not has_gaps and not found.gaps:
             found.gaps.append(Finding(subject, f"results of {operation}", detail or "not attempted"))
     return found
