@@ -116,6 +116,7 @@ def _replace_symptoms(result: CheckResult, symptoms: Collection[Finding], change
         cause=change.cause or "",
         findings=(change, *(finding for finding in result.findings if finding not in symptoms)),
         violations=(LocatedFinding(change, locate(change.subject)), *others),
+        decisions=tuple(dict.fromkeys((_DIFFERS, *result.decisions))),
     )
 
 

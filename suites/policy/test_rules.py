@@ -304,7 +304,7 @@ def _namespace_violations(peer: _PeerSelector, namespaces: set[str] | None) -> I
         yield Finding(peer.subject, f"a match on {NAMESPACE}", observed, cause=cause)
     elif named and namespaces and (unknown := sorted(named - namespaces)):
         guesses = format_list(f"{name}{did_you_mean(name, namespaces)}" for name in unknown)
-        yield Finding(peer.subject, "namespaces that exist in some cluster", guesses)
+        yield Finding(peer.subject, "namespaces that exist in some cluster", guesses, unplanned=Unplanned())
 
 
 def _check_cluster_label(

@@ -598,6 +598,9 @@ def _link_from_down(down: Violation, effect: Violation) -> Link:
         if effect.effects != () and effect.state is None and _overlaps(down, effect):
             return Link(True, "the same requirement finds something down in the same place")
         return Link(False, "the effect is a fault of its own")
+    lacked = {located.finding.lacks for located in effect.findings}
+    if effect.symptom_of == down.requirement.id and lacked and lacked.issubset(down.regions):
+        return Link(True, "the effect is a missing setting for the region that is lost")
     if not _may_affect(down, effect):
         return Link(False, "they concern other places, or the cause's finding rules the effect out")
     if effect.shown_layer is Layer.MTU:
