@@ -242,7 +242,9 @@ requirements:
         datastore. With Calico, these are assumed to be the control plane nodes on port 6443. Above
         `probes.full_mesh_limit` node pairs, the probes are sampled.
       met: All connections succeed.
-      violated: A connection is refused, prohibited or times out.
+      violated: >-
+        A connection is refused, prohibited or times out. An address that no node has is an advisory while the clusters
+        are connected through another one and their pods reach each other.
       inconclusive: A node has no host-network probe pod, a datastore has no known address, or a probe failed to run.
     next_check: Check that the datastore runs at that address and port, and then that the firewalls allow it.
     remedy: >-

@@ -200,7 +200,8 @@ def test_mesh_endpoints_are_open(plan: Plan, inventory: Inventory, federation: F
     )
 
 
-def _closed_endpoints(plan: Plan, inventory: Inventory, conclusive: Iterable[DatastoreProbe]) -> Iterator[Finding]:
+def _closed_endpoints(plan: Plan, inventory: Inventory, conclusive: Sequence[DatastoreProbe]) -> Iterator[Finding]:
+    spare = _spare_endpoints(inventory, conclusive)
     closed = [
         ((probe.region, probe.node), (probe.remote, f"{probe.address}:{probe.port}", OUTCOME_TEXT[probe.outcome]))
         for probe in conclusive
@@ -212,7 +213,18 @@ def _closed_endpoints(plan: Plan, inventory: Inventory, conclusive: Iterable[Dat
             if outcome == OUTCOME_TEXT[ProbeOutcome.REFUSED]:
                 cause = "the datastore is down or listens on another port"
             path = PathRef(describe_nodes(nodes, inventory), remote_ref(plan, remote) + f" ({endpoint})")
-            yield Finding(path, "an open port", outcome, cause=cause)
+            controls = None
+            if (remote, endpoint) in spare:
+                cause, controls = "no node has that address any more", ("NET-ROUTE-006", "NET-POD-002")
+            yield Finding(path, "an open port", outcome, cause=cause, controls=controls)
+
+
+def _spare_endpoints(inventory: Inventory, probes: Sequence[DatastoreProbe]) -> set[tuple[str, str]]:
+    """Return (remote, ADDRESS:PORT) for the addresses of no node, if that datastore is open at a node's address."""
+    addresses = {node.internal_ip for node in inventory.registered_nodes}
+    reached = {probe.remote for probe in probes if probe.address in addresses and probe.outcome is ProbeOutcome.OPEN}
+    others = (probe for probe in probes if probe.remote in reached and probe.address not in addresses)
+    return {(probe.remote, f"{probe.address}:{probe.port}") for probe in others}
 
 
 def _inconclusive_connections(plan: Plan, probes: Iterable[DatastoreProbe]) -> Iterator[Finding]:
