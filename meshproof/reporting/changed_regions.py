@@ -7,7 +7,7 @@ from meshproof.analysis.diagnosis.changed_regions import AddedRegions, MeshExten
 from meshproof.analysis.diagnosis.root_cause import LocatedFinding
 from meshproof.model.advice import NextCheck
 from meshproof.model.cidr import covers
-from meshproof.model.facts import Addressing, Database, Federation, MeshConfiguration
+from meshproof.model.facts import Addressing, Database, Dns, Federation, MeshConfiguration
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Plan
 from meshproof.model.subjects import RegionRef, locate
@@ -36,6 +36,7 @@ def mesh_extent(plan: Plan, facts: FactReader, unreachable: Sequence[Unreachable
         facts.read("configuration", MeshConfiguration),
         facts.read("addressing", Addressing),
         facts.read("federation", Federation),
+        facts.read("dns", Dns),
     )
 
 
@@ -43,7 +44,7 @@ def with_changed_regions(
     results: Sequence[CheckResult], plan: Plan, facts: FactReader, unreachable: Sequence[UnreachableCluster]
 ) -> Sequence[CheckResult]:
     """Return the results with the change as a finding, and its symptoms attributed to it. No verdict changes."""
-    if not any(result.violations and not result.advisory for result in results):
+    if not any(result.violations for result in results):
         return results
     extent = mesh_extent(plan, facts, unreachable)
     for removed in extent.removed():
@@ -89,15 +90,21 @@ def _with_removed(results: Sequence[CheckResult], removed: RemovedRegion) -> Seq
 def _attributed(
     results: Sequence[CheckResult], change: Finding, follows: Callable[[LocatedFinding], bool]
 ) -> Sequence[CheckResult]:
-    """Put `change` in place of the symptoms in one failed result, and make those in the others follow from it."""
+    """Put `change` in place of the symptoms in one result, and make those in the others follow from it.
 
-    def fails(result: CheckResult) -> bool:
-        return any(follows(located) and located.finding.status is Status.FAILS for located in result.violations)
-
-    first = min(filter(fails, results), key=lambda result: _PREFERRED.get(result.requirement, 0), default=None)
-    if first is None:
+    The change fails the gate only if a symptom does. Otherwise it is an advisory like them.
+    """
+    candidates = [
+        (result, located.finding)
+        for result in results
+        for located in result.violations
+        if follows(located) and located.finding.status in (Status.FAILS, Status.ADVISORY)
+    ]
+    if not candidates:
         return results
-    change = replace(change, refutes=(), is_root=True, decision=_DIFFERS)
+    failing = [(result, finding) for result, finding in candidates if finding.status is Status.FAILS]
+    first, symptom = min(failing or candidates, key=lambda pair: _PREFERRED.get(pair[0].requirement, 0))
+    change = replace(change, refutes=(), is_root=True, decision=_DIFFERS if failing else symptom.decision)
     attributed = []
     for result in results:
         symptoms = {located.finding for located in result.violations if follows(located)}
@@ -116,7 +123,7 @@ def _replace_symptoms(result: CheckResult, symptoms: Collection[Finding], change
         cause=change.cause or "",
         findings=(change, *(finding for finding in result.findings if finding not in symptoms)),
         violations=(LocatedFinding(change, locate(change.subject)), *others),
-        decisions=tuple(dict.fromkeys((_DIFFERS, *result.decisions))),
+        decisions=tuple(dict.fromkeys(filter(None, (change.decision, *result.decisions)))),
     )
 
 

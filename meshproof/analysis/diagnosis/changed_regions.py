@@ -8,9 +8,10 @@ from dataclasses import dataclass
 from ipaddress import IPv4Network
 from typing import TypeVar
 
+from meshproof.analysis.dns.forwarding import planned_forwards
 from meshproof.analysis.formation.members import count_planned_nodes, has_primary, region_of_node
 from meshproof.model.cidr import overlaps
-from meshproof.model.facts import Addressing, Database, Federation, MeshConfiguration
+from meshproof.model.facts import Addressing, Database, Dns, Federation, MeshConfiguration
 from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.plan import Cni, Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from meshproof.model.unreachable import UnreachableCluster
@@ -51,6 +52,7 @@ class MeshExtent:
     configuration: MeshConfiguration | None
     addressing: Addressing | None
     federation: Federation | None
+    dns: Dns | None
 
     def added(self) -> AddedRegions | None:
         """Return the evidence for regions that the file lacks, if there is any."""
@@ -70,7 +72,7 @@ class MeshExtent:
             evidence = []
             if self.database and not has_primary(self.database):  # Patroni forgets a lost member by itself
                 evidence.append("the database has no member there")
-            if self._is_unpeered(self.plan.region(cluster.region)):
+            if self._is_unpeered(self.plan.region(cluster.region)) and not self._may_be_forwarded(cluster.region):
                 evidence.append("no other cluster is configured to connect to it")
             if evidence:
                 yield RemovedRegion(cluster.region, " and ".join(evidence))
@@ -130,14 +132,20 @@ class MeshExtent:
         others = {other.name for other in self.plan.others(region)}
         return any(region_of_node(self.plan, node) not in others for node in self.database.nodes)
 
+    def _may_be_forwarded(self, region: str) -> bool:
+        """A peer that has a DNS name looks like a missing one, so the region's zone must have been given up too."""
+        return self.dns is None or any(owner.name == region for _, owner, _ in planned_forwards(self.plan, self.dns))
+
     def _is_unpeered(self, region: RegionPlan) -> bool:
         """Return whether every reachable cluster is known to have remote peers, and none of them in the region."""
         if self.plan.cni is Cni.CALICO_BGP:
+            # A peer outside the other regions can be a router that leads to this one.
+            others = [cidr for other in self.plan.others(region.name) for cidr in other.node_cidrs]
             peers = [
-                (peering.region, any(peering.peer_ip in cidr for cidr in region.node_cidrs))
+                (peering.region, not any(peering.peer_ip in cidr for cidr in others))
                 for peering in (self.configuration.peerings if self.configuration else ())
                 if peering.peer_ip
             ]
         else:
             peers = [(source, name == mesh_name(region)) for source, name in self._remote_clusters()]
-        return bool(self._in_every_cluster(peers)) and not any(is_in_region for _, is_in_region in peers)
+        return bool(self._in_every_cluster(peers)) and not any(may_lead_there for _, may_lead_there in peers)
