@@ -13,7 +13,7 @@ from meshproof.storage.serialization import to_json
 from tests.cases.stored_causes import RECORDINGS, assert_stored_causes, read_sections, store_causes
 from tests.cases.whole_replay import WholeReplay
 
-REPLAYED_ELSEWHERE = ("cases/drawn/", "cases/fixes/", "cases/incidents/", "cases/setup/")
+REPLAYED_ELSEWHERE = ("cases/day_two/", "cases/drawn/", "cases/fixes/", "cases/incidents/", "cases/setup/")
 """The tests in these folders replay each of their recordings whole, and compare the causes."""
 
 REPLAYED = [name for name in RECORDINGS if os.environ.get("UPDATE_VERDICTS") or not name.startswith(REPLAYED_ELSEWHERE)]

@@ -16,6 +16,7 @@
 #   exit, causes  the exit code, and the requirements of the causes and advisories
 #   says, omits   parts of the last screen
 
+# The state before each procedure, and after one that leaves no trace, such as the renewal of all certificates.
 nothing has changed:
   exit: 0
   refuses outages: false
@@ -111,7 +112,13 @@ a dead member was never decommissioned:
   causes: [DB-FORM-001]
   says: ["node 6: is dead"]
 
-# --- Add and remove a region. test_lab_runs.py has the changes of the network. ---
+# --- Add and remove a region. lab_runs.yaml has the changes of the network. ---
+
+the first member of a new region has joined:
+  nodes: {7: {}}
+  exit: 1
+  causes: [DB-FORM-001]
+  says: ["lacks a region, since the database has 1 live member in us-west-2"]
 
 a region was added:
   nodes: {7: {}, 8: {}}
@@ -127,6 +134,13 @@ a region was added, and a member of another is down:
   exit: 1
   causes: [DB-FORM-004, DB-FORM-001]
   says: [that code means a full disk, lacks a region, 7 of 8 members are live]
+
+the members of a region are decommissioning:
+  nodes: {5: {membership: decommissioning}, 6: {membership: decommissioning}}
+  exit: 0
+  causes: [DB-FORM-001]
+  says: [is decommissioning]
+  refuses outages: true
 
 a region was removed, but not dropped from a database:
   database regions: [us-east-1, us-east-2, us-west-1, us-west-2]
