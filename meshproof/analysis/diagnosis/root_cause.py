@@ -192,7 +192,7 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
         if is_minor and roots:  # it is reported as a root cause only if it ranks first
             continue
         same_fault = _violations_of_same_fault(item, unexplained)
-        if item.is_advisory:  # a risk is not a second cause of what is down
+        if item.is_advisory and not item.is_down:  # a risk is not a second cause of what is down
             effects[item] -= {effect for effect in effects[item] if any(cause.is_down for cause in causes[effect])}
         covered |= effects[item] | same_fault
         same_step = {other for other in same_fault - {item} if item.step and other.step is item.step}
