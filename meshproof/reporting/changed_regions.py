@@ -80,7 +80,7 @@ def _with_removed(results: Sequence[CheckResult], removed: RemovedRegion) -> Seq
         cause="its API server does not respond either, as after the removal of a region",
         layer=Layer.AVAILABILITY,
         advice=NextCheck(
-            f"If that is intended, remove the entries of {region} under `regions` and `database` from the file. "
+            f"If that is intended, the file must no longer list {region} under `regions` and `database`. "
             "Then repeat `meshproof rbac FILE --apply`."
         ),
     )
