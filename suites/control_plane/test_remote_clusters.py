@@ -35,7 +35,7 @@ from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import Cni, Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from meshproof.model.sampling import coverage_note
 from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Finding, Findings, Verdict, conclude
+from meshproof.model.verdict import Finding, Findings, Unplanned, Verdict, conclude
 from meshproof.polling import poll
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.global_service import GlobalServiceScenario
@@ -129,7 +129,8 @@ def test_remote_clusters_are_configured(plan: Plan, federation: Federation) -> V
 def _unconfigured_clusters(plan: Plan, region: RegionPlan, names: set[str]) -> Iterator[Finding]:
     for name in sorted(names):
         cause = f"it has no RemoteClusterConfiguration for {name}" if plan.cni is Cni.CALICO_BGP else None
-        yield Finding(ClusterRef(region.name), f"a configuration for {name}", f"{name} is not configured", cause=cause)
+        expected, remote = f"a configuration for {name}", regions_by_mesh_name(plan)[name].name
+        yield Finding(ClusterRef(region.name), expected, f"{name} is not configured", cause=cause, lacks=remote)
 
 
 def _unplanned_clusters(
@@ -141,6 +142,7 @@ def _unplanned_clusters(
             "configurations for planned clusters only",
             f"configuration for {name}{did_you_mean(name, expected)}",
             cause="the name is misspelled, or the cluster has left the mesh",
+            unplanned=Unplanned(),
         )
 
 
@@ -202,7 +204,8 @@ def test_mesh_endpoints_are_open(plan: Plan, inventory: Inventory, federation: F
     )
 
 
-def _closed_endpoints(plan: Plan, inventory: Inventory, conclusive: Iterable[DatastoreProbe]) -> Iterator[Finding]:
+def _closed_endpoints(plan: Plan, inventory: Inventory, conclusive: Sequence[DatastoreProbe]) -> Iterator[Finding]:
+    spare = _spare_endpoints(inventory, conclusive)
     closed = [
         ((probe.region, probe.node), (probe.remote, f"{probe.address}:{probe.port}", OUTCOME_TEXT[probe.outcome]))
         for probe in conclusive
@@ -214,7 +217,18 @@ def _closed_endpoints(plan: Plan, inventory: Inventory, conclusive: Iterable[Dat
             if outcome == OUTCOME_TEXT[ProbeOutcome.REFUSED]:
                 cause = "the datastore is down or listens on another port"
             path = PathRef(describe_nodes(nodes, inventory), remote_ref(plan, remote) + f" ({endpoint})")
-            yield Finding(path, "an open port", outcome, cause=cause)
+            controls = None
+            if (remote, endpoint) in spare:
+                cause, controls = "no node has that address any more", ("NET-ROUTE-006", "NET-POD-002")
+            yield Finding(path, "an open port", outcome, cause=cause, controls=controls)
+
+
+def _spare_endpoints(inventory: Inventory, probes: Sequence[DatastoreProbe]) -> set[tuple[str, str]]:
+    """Return (remote, ADDRESS:PORT) for the addresses of no node, if that datastore is open at a node's address."""
+    addresses = {node.internal_ip for node in inventory.registered_nodes}
+    reached = {probe.remote for probe in probes if probe.address in addresses and probe.outcome is ProbeOutcome.OPEN}
+    others = (probe for probe in probes if probe.remote in reached and probe.address not in addresses)
+    return {(probe.remote, f"{probe.address}:{probe.port}") for probe in others}
 
 
 def _inconclusive_connections(plan: Plan, probes: Iterable[DatastoreProbe]) -> Iterator[Finding]:
@@ -351,9 +365,8 @@ def _unplanned_backends(plan: Plan, views: Sequence[GlobalService]) -> Iterator[
     for view in views:
         unknown = [cluster for cluster in _backend_clusters(view) if cluster not in regions]
         if unknown:
-            yield Finding(
-                _service_ref(view), "backends in planned clusters only", f"backends in {format_list(unknown)}"
-            )
+            observed = f"backends in {format_list(unknown)}"
+            yield Finding(_service_ref(view), "backends in planned clusters only", observed, unplanned=Unplanned())
 
 
 def _stale_backend_warnings(services: Iterable[GlobalService]) -> list[str]:

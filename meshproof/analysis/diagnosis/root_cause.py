@@ -16,9 +16,10 @@ is a state that the network can cause, such as a failing readiness probe: see `_
 An object that shows a step of the set-up to be missing or wrong (`Finding.correction`) follows only from the address
 plan, and explains its linked effects whatever their layers are.
 
-A root cause is a violation that follows from nothing. What is down comes first, then the earliest step, then the one
-that explains most others. A setting comes before a measurement without a layer that has an effect in common with it.
-Ties go to one that affects service, then to the lowest layer, then to one that names a setting.
+A root cause is a violation that follows from nothing. What is down comes first, then an outdated environment file,
+then the earliest step, then the one that explains most others. A setting comes before a measurement without a layer
+that has an effect in common with it. Ties go to one that affects service, then to the lowest layer, then to one
+that names a setting.
 
 An end-to-end measurement is ranked by the layer of its requirement. Its failure does not show which layer is broken, so
 reports name one only if there is other evidence: see `Violation.shown_layer`.
@@ -60,12 +61,12 @@ class Violation:
         layer: the layer assigned by the check; None means that of the requirement.
         extents: the paths and the traffic that its findings concern.
         sends: the traffic that its check sends; empty if unknown. A cause in the network must affect that traffic.
-        setting: the setting that all its findings name, if that setting is a root cause (`Setting.is_root`).
+        setting: the setting that all its findings name, if that setting is a root cause (`Setting.concerns_file`).
         effects: `Finding.effects`, which is the same for all its findings.
         symptom_of: `Finding.symptom_of`, which is the same for all its findings.
         state: `Finding.state`, which is the same for all its findings.
         step: that of `Finding.correction`, which is the same for all its findings.
-        is_read: an object shows that step to be missing or wrong.
+        from_object: an object shows that step to be missing or wrong.
         losses: where its paths lose packets; empty unless all of them were traced.
         nodes: the nodes that each of its findings is on, or has alone at one end of its path.
         ends_at_unready_pods: all its findings are paths to pods that are not Ready.
@@ -82,7 +83,7 @@ class Violation:
     symptom_of: str = ""
     state: State | None = None
     step: SetupStep | None = None
-    is_read: bool = False
+    from_object: bool = False
     losses: frozenset[TracedLoss] = frozenset()
     nodes: frozenset[Place] = frozenset()
     ends_at_unready_pods: bool = False
@@ -103,6 +104,11 @@ class Violation:
     def is_down(self) -> bool:
         """Whether the violation is of a region, node or workload that is down, and not because of the network."""
         return self.layer is Layer.AVAILABILITY
+
+    @property
+    def concerns_file(self) -> bool:
+        """Whether the violation says that the environment file is outdated."""
+        return any(located.finding.concerns_file for located in self.findings)
 
     @property
     def is_advisory(self) -> bool:
@@ -172,10 +178,10 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
         is_harmless = not item.requirement.affects_service
         ties = is_harmless, item.layer_index, not item.objects
         position = item.step.position if item.step and not item.is_advisory else len(SetupStep)
-        has_stopped = item.is_down and not item.is_read  # what was never installed is a step like the others
+        has_stopped = item.is_down and not item.from_object  # what was never installed is a step like the others
         # A failed measurement that shows no layer is only a guess at what a setting is known to cause.
         is_guess = not (item.shown_layer or item.setting) and not explained_by_settings.isdisjoint(effects[item])
-        return not has_stopped, position, is_guess, -len(effects[item]), *ties
+        return not has_stopped, not item.concerns_file, position, is_guess, -len(effects[item]), *ties
 
     roots: list[RootCause] = []
     covered: set[Violation] = set()
@@ -186,6 +192,8 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
         if is_minor and roots:  # it is reported as a root cause only if it ranks first
             continue
         same_fault = _violations_of_same_fault(fault, unexplained)
+        if fault.is_advisory and not fault.is_down:  # a risk is not a second cause of what is down
+            effects[fault] -= {effect for effect in effects[fault] if any(cause.is_down for cause in causes[effect])}
         covered |= effects[fault] | same_fault
         same_step = {other for other in same_fault - {fault} if fault.step and other.step is fault.step}
         same_node = {other for other in same_fault - {fault} if fault.nodes & other.nodes}
@@ -276,8 +284,8 @@ def _grouping_key(part: Violation) -> Hashable:
     a finding about a path can therefore be different faults.
     """
     is_path = part.requirement.per_path and all(len(extent.ends) == 2 for extent in part.extents)
-    named = part.setting, frozenset(part.objects), part.step, part.is_read
-    return named, part.effects, part.symptom_of, part.is_down, part.state, is_path
+    named = part.setting, frozenset(part.objects), part.step, part.from_object
+    return named, part.effects, part.symptom_of, part.is_down, part.concerns_file, part.state, is_path
 
 
 def locate_violation(
@@ -310,7 +318,7 @@ def _parts(
             symptom_of=finding.symptom_of,
             state=finding.state,
             step=correction.step if correction else None,
-            is_read=bool(correction and not correction.is_inferred),
+            from_object=bool(correction and not correction.is_inferred),
             losses=frozenset(loss for loss in losses if loss.is_evidence_for(requirement, extent)),
             nodes=nodes,
             ends_at_unready_pods=ends_at_unready_pods,
@@ -405,7 +413,7 @@ def _violations_of_same_fault(first: Violation, unexplained: Sequence[Violation]
 
 
 def _may_be_same_fault(one: Violation, other: Violation) -> bool:
-    if other.is_read and other.step is not one.step:
+    if one.concerns_file or other.concerns_file or (other.from_object and other.step is not one.step):
         return False
     if _have_different_settings(one, other):
         return False
@@ -462,9 +470,14 @@ def _directly_linked(cause: Violation, effect: Violation) -> bool:
 
 def _link(cause: Violation, effect: Violation) -> Link:
     """Return whether `cause` explains `effect`, and why. The first rule that matches decides."""
+    if effect.concerns_file:
+        return Link(False, "no fault explains that the environment file is outdated")
+    if cause.concerns_file:
+        is_attributed = effect.symptom_of == cause.requirement.id and effect.effects == ()
+        return Link(is_attributed, "only what was attributed to an outdated environment file follows from it")
     if effect.is_down:
         return _link_to_down(cause, effect)
-    if effect.is_read and not _supplies_values(cause, effect):
+    if effect.from_object and not _supplies_values(cause, effect):
         return Link(False, "an object accounts for the effect")
     if cause.is_down:
         return _link_from_down(cause, effect)
@@ -473,7 +486,7 @@ def _link(cause: Violation, effect: Violation) -> Link:
 
 def _link_of_isolated_node(cause: Violation, effect: Violation) -> Link | None:
     """Decide whether `cause` explains `effect` if either is about an isolated node; None if that does not decide."""
-    if effect.isolated and effect.isolated not in cause.nodes and len(cause.regions) > 1 and not cause.is_read:
+    if effect.isolated and effect.isolated not in cause.nodes and len(cause.regions) > 1 and not cause.from_object:
         return Link(False, "a fault between regions does not cut a node off from its own cluster")
     if not (cause.isolated and cause.isolates_mesh_api and effect.step) or effect.isolated:
         return None
@@ -487,7 +500,7 @@ def _link_on_path(cause: Violation, effect: Violation) -> Link:
     if not _may_affect(cause, effect):
         return Link(False, "they concern other paths or traffic, or the cause's finding rules the effect out")
     if cause.requirement is effect.requirement:
-        if cause.is_read:
+        if cause.from_object:
             return Link(True, "it names an object that is wrong for the same requirement")
         return Link(False, "a requirement does not explain itself")
     if cause.is_advisory and not effect.is_advisory and not _is_evidence_of_harm(effect, cause):
@@ -523,7 +536,7 @@ def _link_in_catalogue(cause: Violation, effect: Violation) -> Link:
         return Link(True, f"{node.node} loses large packets, such as those with updates from its API server")
     if effect.requirement.id not in cause.requirement.higher_layer_effects:
         return Link(False, "the catalogue does not link them, or a control rules the link out")
-    if cause.is_read:
+    if cause.from_object:
         return Link(True, "it names a wrong object that can have this effect, and they share a path")
     if cause.layer_index < effect.layer_index:
         return Link(True, "it is in a lower layer and can have this effect, and they share a path")
@@ -585,6 +598,9 @@ def _link_from_down(down: Violation, effect: Violation) -> Link:
         if effect.effects != () and effect.state is None and _overlaps(down, effect):
             return Link(True, "the same requirement finds something down in the same place")
         return Link(False, "the effect is a fault of its own")
+    lacked = {located.finding.lacks for located in effect.findings}
+    if effect.symptom_of == down.requirement.id and lacked and lacked.issubset(down.regions):
+        return Link(True, "the effect is a missing setting for the region that is lost")
     if not _may_affect(down, effect):
         return Link(False, "they concern other places, or the cause's finding rules the effect out")
     if effect.shown_layer is Layer.MTU:
