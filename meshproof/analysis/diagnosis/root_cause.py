@@ -61,7 +61,7 @@ class Violation:
         layer: the layer assigned by the check; None means that of the requirement.
         extents: the paths and the traffic that its findings concern.
         sends: the traffic that its check sends; empty if unknown. A cause in the network must affect that traffic.
-        setting: the setting that all its findings name, if that setting is a root cause (`Setting.concerns_file`).
+        setting: the setting that all its findings name, if that setting is a root cause (`Setting.is_root`).
         effects: `Finding.effects`, which is the same for all its findings.
         symptom_of: `Finding.symptom_of`, which is the same for all its findings.
         state: `Finding.state`, which is the same for all its findings.
