@@ -160,7 +160,8 @@ requirements:
         pair of clusters suffices. A session that keeps restarting (see NET-ROUTE-005) does not count.
       violated: >-
         A route reflector, agent or KVStoreMesh has no such connection to a remote cluster, or a Calico cluster learns
-        the routes to another one's pods only from a third.
+        the routes to another one's pods only from a third. Or a cross-cluster BGPPeer has an Established session
+        with an address that no node has.
       inconclusive: >-
         The inventory or the status of a route reflector, agent or KVStoreMesh could not be read, or a Calico cluster
         has no route reflector.

@@ -287,13 +287,36 @@ def test_ebgp_sessions_are_established(
         what=f"BGP peerings of a {speaker} with a remote cluster{routing.sample_note}",
         measured=_describe_sessions(plan, inventory, routing, internal=False),
         warnings=_age_remarks(plan, inventory, routing, internal=False),
-        violations=_connection_findings(plan, inventory, index, faults),
+        violations=[
+            *_connection_findings(plan, inventory, index, faults),
+            *_sessions_with_strangers(plan, inventory, configuration, routing),
+        ],
         gaps=[
             *gap_findings(inventory.gaps),
             *map(index.gap, dict.fromkeys(unobserved)),
             *_reflector_gaps(plan, inventory),
         ],
     )
+
+
+def _sessions_with_strangers(
+    plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
+) -> Iterator[Finding]:
+    """Report cross-cluster BGPPeers whose address no node has, but which a host answers. It can announce routes."""
+    if inventory.gaps or inventory.unreachable:
+        return
+    owners = {node.internal_ip: node for node in inventory.registered_nodes if node.internal_ip is not None}
+    established = {(session.region, session.peer_address) for session in routing.sessions if session.established}
+    for peering in _cross_cluster_peerings(plan, configuration, owners):
+        if peering.peer_ip and peering.peer_ip not in owners and (peering.region, peering.peer_ip) in established:
+            yield Finding(
+                f"BGPPeer {peering.name} of " + RegionRef(peering.region),
+                "sessions only with nodes of the remote cluster",
+                f"its session with {peering.peer_ip} is Established, although no node has that address",
+                cause="a deleted node is still running, or another host has its address",
+                refutes=(),
+                symptom_of="NET-ROUTE-007",
+            )
 
 
 def _check_peering(

@@ -98,3 +98,11 @@ the agents of Cilium still list it:
   exit: 11
   answers: {routes: "yes"}
   advisories: [MESH-CP-012, NET-ROUTE-007, NET-ROUTE-019]
+
+a host that is no node answers at the reflector's address:
+  recording: aws-calico/reflector-deleted
+  edits:
+  - routing.sessions[peer_address=10.1.1.13] {state=Established}
+  exit: 1
+  answers: {routes: partly, pods: "yes"}
+  says: ["peerIP 10.1.1.13, which belongs to no node"]
