@@ -30,7 +30,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.findings import OUTCOME_TEXT, describe_nodes, gap_findings, node_gap, remote_ref
 from meshproof.model.facts.shared_rows import reporting_nodes
-from meshproof.model.formatting import format_list, group_by_location, grouped, missing_region_gaps, pluralize
+from meshproof.model.formatting import NodeKey, format_list, group_by_location, grouped, missing_region_gaps, pluralize
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import Cni, Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from meshproof.model.sampling import coverage_note
@@ -218,17 +218,25 @@ def _closed_endpoints(plan: Plan, inventory: Inventory, conclusive: Sequence[Dat
                 cause = "the datastore is down or listens on another port"
             path = PathRef(describe_nodes(nodes, inventory), remote_ref(plan, remote) + f" ({endpoint})")
             controls = None
-            if (remote, endpoint) in spare:
+            if all((node, remote, endpoint) in spare for node in nodes):
                 cause, controls = "no node has that address any more", ("NET-ROUTE-006", "NET-POD-002")
             yield Finding(path, "an open port", outcome, cause=cause, controls=controls)
 
 
-def _spare_endpoints(inventory: Inventory, probes: Sequence[DatastoreProbe]) -> set[tuple[str, str]]:
-    """Return (remote, ADDRESS:PORT) for the addresses of no node, if that datastore is open at a node's address."""
+def _spare_endpoints(inventory: Inventory, probes: Sequence[DatastoreProbe]) -> set[tuple[NodeKey, str, str]]:
+    """Return (node, remote, ADDRESS:PORT) for the unused addresses, if the node reaches that datastore at a node.
+
+    An address that accepts any connection is in use, as by a load balancer.
+    """
     addresses = {node.internal_ip for node in inventory.registered_nodes}
-    reached = {probe.remote for probe in probes if probe.address in addresses and probe.outcome is ProbeOutcome.OPEN}
-    others = (probe for probe in probes if probe.remote in reached and probe.address not in addresses)
-    return {(probe.remote, f"{probe.address}:{probe.port}") for probe in others}
+    opened = [probe for probe in probes if probe.outcome is ProbeOutcome.OPEN]
+    reached = {(probe.region, probe.node, probe.remote) for probe in opened if probe.address in addresses}
+    in_use = addresses | {probe.address for probe in opened}
+    return {
+        ((probe.region, probe.node), probe.remote, f"{probe.address}:{probe.port}")
+        for probe in probes
+        if (probe.region, probe.node, probe.remote) in reached and probe.address not in in_use
+    }
 
 
 def _inconclusive_connections(plan: Plan, probes: Iterable[DatastoreProbe]) -> Iterator[Finding]:

@@ -106,3 +106,15 @@ a host that is no node answers at the reflector's address:
   exit: 1
   answers: {routes: partly, pods: "yes"}
   says: ["peerIP 10.1.1.13, which belongs to no node"]
+
+a load balancer of the mesh API server is blocked from one node:
+  recording: azure-cilium/node-deleted
+  edits:
+  - federation.connects[address=10.2.1.6] {outcome=open}
+  - federation.connects[address=10.2.1.6][node=crdb-eastus-node1] {outcome=refused}
+  - federation.connects[remote=crdb-cilium-westus][region=eastus][address=10.2.1.4] removed
+  - federation.connects[remote=crdb-cilium-westus][region=eastus][address=10.2.1.5] removed
+  - federation.settings[remote=crdb-cilium-westus][region=eastus] {addresses=[10.2.1.6]}
+  exit: 1
+  says: [MESH-CP-012]
+  omits: [no node has that address]
