@@ -113,7 +113,7 @@ def test_remote_clusters_are_configured(plan: Plan, federation: Federation) -> V
         found.examined += len(expected)
         if region.name not in unread:
             found.violations += _unconfigured_clusters(plan, region, expected - present.keys())
-        found.violations += _unplanned_clusters(region, expected, present)
+        found.violations += _unplanned_clusters(region, expected, settings)
         for name in sorted(expected & present.keys()):
             found.add(_check_endpoint_and_credentials(region, present[name], federation))
     return conclude(
@@ -134,15 +134,17 @@ def _unconfigured_clusters(plan: Plan, region: RegionPlan, names: set[str]) -> I
 
 
 def _unplanned_clusters(
-    region: RegionPlan, expected: set[str], present: Mapping[str, RemoteClusterConfig]
+    region: RegionPlan, expected: set[str], settings: Mapping[str, Mapping[str, RemoteClusterConfig]]
 ) -> Iterator[Finding]:
-    for name in sorted(present.keys() - expected - {mesh_name(region)}):
+    """An added region does not explain a name that only some clusters have."""
+    for name in sorted(settings[region.name].keys() - expected - {mesh_name(region)}):
+        is_in_all = all(name in present for present in settings.values() if present)
         yield Finding(
             ClusterRef(region.name),
             "configurations for planned clusters only",
             f"configuration for {name}{did_you_mean(name, expected)}",
             cause="the name is misspelled, or the cluster has left the mesh",
-            unplanned=Unplanned(),
+            unplanned=Unplanned() if is_in_all else None,
         )
 
 

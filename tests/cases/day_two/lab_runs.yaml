@@ -23,6 +23,13 @@ the region has a member, which is the primary:
   says: ["Root cause the environment file: lacks a region, since the database has 1 live member in us-west-2"]
   omits: [Root cause 2]
 
+one cluster also reads a cluster that the others do not:
+  recording: aws-calico/region-added
+  edits:
+  - federation.settings[0] copied {remote=stranger}
+  exit: 1
+  says: [lacks a region, configuration for stranger]
+
 # --- The fourth region is removed ---
 
 its StatefulSet is scaled to zero:
