@@ -30,6 +30,42 @@ one cluster also reads a cluster that the others do not:
   exit: 1
   says: [lacks a region, configuration for stranger]
 
+a policy admits the new region's pods by address:
+  recording: aws-calico/region-added
+  edits:
+  - >-
+    policies.objects[region=us-east-1][kind=GlobalNetworkPolicy] copied {name=extra,
+    document='{"apiVersion":"crd.projectcalico.org/v1","kind":"GlobalNetworkPolicy","metadata":{"name":"extra"},
+    "spec":{"order":50,"selector":"has(geography)","types":["Ingress"],"ingress":[{"action":"Allow","protocol":"TCP",
+    "source":{"nets":["192.168.192.0/18"]},"destination":{"ports":[26257]}}]}}'}
+  exit: 1
+  says: [lacks a region]
+  omits: [NET-POL-011]
+
+that rule also admits public addresses:
+  recording: aws-calico/region-added
+  edits:
+  - >-
+    policies.objects[region=us-east-1][kind=GlobalNetworkPolicy] copied {name=extra,
+    document='{"apiVersion":"crd.projectcalico.org/v1","kind":"GlobalNetworkPolicy","metadata":{"name":"extra"},
+    "spec":{"order":50,"selector":"has(geography)","types":["Ingress"],"ingress":[{"action":"Allow","protocol":"TCP",
+    "source":{"nets":["192.168.192.0/18", "200.0.0.0/5"]},"destination":{"ports":[26257]}}]}}'}
+  exit: 1
+  answers: {ports: "no"}
+  says: [lacks a region, NET-POL-011]
+
+that rule is for another port:
+  recording: aws-calico/region-added
+  edits:
+  - >-
+    policies.objects[region=us-east-1][kind=GlobalNetworkPolicy] copied {name=extra,
+    document='{"apiVersion":"crd.projectcalico.org/v1","kind":"GlobalNetworkPolicy","metadata":{"name":"extra"},
+    "spec":{"order":50,"selector":"has(geography)","types":["Ingress"],"ingress":[{"action":"Allow","protocol":"TCP",
+    "source":{"nets":["192.168.192.0/18"]},"destination":{"ports":[22]}}]}}'}
+  exit: 1
+  answers: {ports: "no"}
+  says: [lacks a region, NET-POL-011]
+
 # --- The fourth region is removed ---
 
 its StatefulSet is scaled to zero:

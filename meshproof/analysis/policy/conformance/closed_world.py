@@ -1,6 +1,7 @@
 """Report policy rules that allow more than `policy.allow` declares (NET-POL-007, 011, 013)."""
 
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from ipaddress import IPv4Network
 from itertools import islice
@@ -11,10 +12,14 @@ from meshproof.analysis.policy.conformance.flows import observed_flows
 from meshproof.analysis.policy.conformance.observed import FlowResult, database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.analysis.policy.conformance.required import required_connections
-from meshproof.analysis.policy.model import Direction, EndpointKind, Engine, PolicySnapshot
+from meshproof.analysis.policy.model import Direction, EndpointKind, Engine, PolicySnapshot, Protocol
 from meshproof.analysis.policy.read import CLUSTER_POLICY_GROUP, snapshot_of
+from meshproof.analysis.policy.remainder import flows
 from meshproof.analysis.policy.remainder.flows import DEFAULT_ALLOW
 from meshproof.analysis.policy.remainder.search import ExcessFlows, Remainder, compute_remainder
+from meshproof.analysis.policy.remainder.witness import PACKETS
+from meshproof.analysis.policy.selectors.satisfiable import UndecidedError, solve
+from meshproof.analysis.policy.sets import ipv4_set
 from meshproof.analysis.policy.settings import why_unenforced
 from meshproof.model.cache import cached_on_facts
 from meshproof.model.cidr import IpAddress
@@ -58,7 +63,8 @@ def remainder_findings(
         )
         if certain or (probe and probe.arrived):
             is_accepted = excess.direction is Direction.INGRESS or (probe and probe.arrived)
-            violations.append(replace(_finding(snapshot, excess, probe), refutes=None if is_accepted else ()))
+            finding = replace(_finding(snapshot, excess, probe), unplanned=_as_unplanned(plan, excess))
+            violations.append(replace(finding, refutes=None if is_accepted else ()))
         elif not any(gap.region == excess.pod.cluster for gap in policies.gaps_in("objects")):
             gaps.append(_finding(snapshot, excess, probe))
     if snapshot.engine is Engine.KUBERNETES and not violations:
@@ -155,6 +161,21 @@ def _subject(cluster: str, direction: Direction) -> str:
     return f"{direction.value} of the database pods of " + RegionRef(cluster)
 
 
+def _as_unplanned(plan: Plan, excess: ExcessFlows) -> Unplanned | None:
+    """Return the prefix of all the peers, if they have only the database's ports, as another region would."""
+    if excess.witness.address.version != 4:
+        return None
+    ports = flows.all_of(flows.with_protocol(Protocol.TCP), flows.among(flows.PORT, database_of(plan).ports))
+    with suppress(UndecidedError):
+        if solve(PACKETS, excess.flows, flows.none_of(ports)):
+            return None
+        for length in range(32, 0, -1):
+            prefix = IPv4Network(excess.witness.address).supernet(new_prefix=length)
+            if not solve(PACKETS, excess.flows, flows.none_of(flows.within(flows.ADDRESS, ipv4_set([prefix])))):
+                return Unplanned(prefix)
+    return None
+
+
 def _finding(snapshot: PolicySnapshot, excess: ExcessFlows, probe: WitnessProbe | None) -> Finding:
     pod, witness = excess.pod, excess.witness
     ends = [excess.peer, f"{pod.namespace}/{pod.name}"]
@@ -177,7 +198,6 @@ def _finding(snapshot: PolicySnapshot, excess: ExcessFlows, probe: WitnessProbe 
         f"witness: {source} -> {target}, {witness.packet}; {_describe_probe(probe)}",
         cause=cause,
         setting=allowing_rule(snapshot, pod.cluster, excess.rule),
-        unplanned=Unplanned(IPv4Network(witness.address)) if witness.address.version == 4 else None,
     )
 
 
