@@ -23,6 +23,49 @@ the region has a member, which is the primary:
   says: ["Root cause the environment file: lacks a region, since the database has 1 live member in us-west-2"]
   omits: [Root cause 2]
 
+one cluster also reads a cluster that the others do not:
+  recording: aws-calico/region-added
+  edits:
+  - federation.settings[0] copied {remote=stranger}
+  exit: 1
+  says: [lacks a region, configuration for stranger]
+
+a policy admits the new region's pods by address:
+  recording: aws-calico/region-added
+  edits:
+  - >-
+    policies.objects[region=us-east-1][kind=GlobalNetworkPolicy] copied {name=extra,
+    document='{"apiVersion":"crd.projectcalico.org/v1","kind":"GlobalNetworkPolicy","metadata":{"name":"extra"},
+    "spec":{"order":50,"selector":"has(geography)","types":["Ingress"],"ingress":[{"action":"Allow","protocol":"TCP",
+    "source":{"nets":["192.168.192.0/18"]},"destination":{"ports":[26257]}}]}}'}
+  exit: 1
+  says: [lacks a region]
+  omits: [NET-POL-011]
+
+that rule also admits public addresses:
+  recording: aws-calico/region-added
+  edits:
+  - >-
+    policies.objects[region=us-east-1][kind=GlobalNetworkPolicy] copied {name=extra,
+    document='{"apiVersion":"crd.projectcalico.org/v1","kind":"GlobalNetworkPolicy","metadata":{"name":"extra"},
+    "spec":{"order":50,"selector":"has(geography)","types":["Ingress"],"ingress":[{"action":"Allow","protocol":"TCP",
+    "source":{"nets":["192.168.192.0/18", "200.0.0.0/5"]},"destination":{"ports":[26257]}}]}}'}
+  exit: 1
+  answers: {ports: "no"}
+  says: [lacks a region, NET-POL-011]
+
+that rule is for another port:
+  recording: aws-calico/region-added
+  edits:
+  - >-
+    policies.objects[region=us-east-1][kind=GlobalNetworkPolicy] copied {name=extra,
+    document='{"apiVersion":"crd.projectcalico.org/v1","kind":"GlobalNetworkPolicy","metadata":{"name":"extra"},
+    "spec":{"order":50,"selector":"has(geography)","types":["Ingress"],"ingress":[{"action":"Allow","protocol":"TCP",
+    "source":{"nets":["192.168.192.0/18"]},"destination":{"ports":[22]}}]}}'}
+  exit: 1
+  answers: {ports: "no"}
+  says: [lacks a region, NET-POL-011]
+
 # --- The fourth region is removed ---
 
 its StatefulSet is scaled to zero:
@@ -98,3 +141,23 @@ the agents of Cilium still list it:
   exit: 11
   answers: {routes: "yes"}
   advisories: [MESH-CP-012, NET-ROUTE-007, NET-ROUTE-019]
+
+a host that is no node answers at the reflector's address:
+  recording: aws-calico/reflector-deleted
+  edits:
+  - routing.sessions[peer_address=10.1.1.13] {state=Established}
+  exit: 1
+  answers: {routes: partly, pods: "yes"}
+  says: ["peerIP 10.1.1.13, which belongs to no node"]
+
+a load balancer of the mesh API server is blocked from one node:
+  recording: azure-cilium/node-deleted
+  edits:
+  - federation.connects[address=10.2.1.6] {outcome=open}
+  - federation.connects[address=10.2.1.6][node=crdb-eastus-node1] {outcome=refused}
+  - federation.connects[remote=crdb-cilium-westus][region=eastus][address=10.2.1.4] removed
+  - federation.connects[remote=crdb-cilium-westus][region=eastus][address=10.2.1.5] removed
+  - federation.settings[remote=crdb-cilium-westus][region=eastus] {addresses=[10.2.1.6]}
+  exit: 1
+  says: [MESH-CP-012]
+  omits: [no node has that address]
