@@ -385,6 +385,8 @@ def _violation_sentence(row: RequirementResult, basis: _Basis, run: _Run) -> str
     """Return an answer's sentence for a violated requirement: what is wrong, and where."""
     identifier, question = row.requirement.id, basis.question
     findings = [located for located in row.violations if located.finding.status is Status.FAILS] or list(row.violations)
+    if any(located.finding.concerns_file for located in findings):
+        return "The environment file is outdated, so this cannot be verified in full"
     sentence = f"{identifier} is {row.verdict.value if row in basis.failed else 'violated'}"
     if row in basis.refuting or (row in basis.waived and _is_relevant(row, question)):
         # A test pod stands for a pod that starts now. Policy may still admit those that have been running.

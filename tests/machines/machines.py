@@ -133,6 +133,7 @@ class Machine:
     def command(self, script: str) -> list[str]:
         """Return the command line that runs a script as root."""
         options = ("-F/dev/null", f"-oUserKnownHostsFile={self.folder}/known_hosts", "-oBatchMode=yes")
+        options += ("-oServerAliveInterval=5",)  # a machine that reboots may vanish without closing the connection
         quoted = script.replace("'", r"'\''")
         return ["ssh", *options, f"-i{self.folder}/client.key", f"{USER}@{self.address}", f"sudo bash -ec '{quoted}'"]
 

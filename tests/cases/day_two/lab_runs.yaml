@@ -20,7 +20,9 @@ the region has a member, which is the primary:
   recording: aws-calico/region-added
   exit: 1
   answers: {routes: "yes", pods: "yes", mtu: "yes", dns: "yes", survival: partly, ports: "yes"}
-  says: ["Root cause the environment file: lacks a region, since the database has 1 live member in us-west-2"]
+  says:
+  - "Root cause the environment file: lacks a region, since the database has 1 live member in us-west-2"
+  - partly The environment file is outdated
   omits: [Root cause 2]
 
 one cluster also reads a cluster that the others do not:
