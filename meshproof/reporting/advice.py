@@ -46,7 +46,7 @@ class Advisor:
             return kind.impact
         if self.database is None or self.database.state.database is None:
             return f"{kind.impact} The run does not know whether the database tolerates that."
-        return f"{kind.impact} {'; '.join(filter(None, (self.database.summary, self.database.next_loss)))}."
+        return f"{kind.impact} {'; '.join(filter(None, (self.database.headline, self.database.next_loss)))}."
 
     def _advise(self, located: LocatedFinding, at_hop: NextCheck | None, requirement: Requirement) -> Advice:
         finding = located.finding

@@ -160,7 +160,8 @@ def _serving_regions(state: DatabaseState) -> list[str]:
 def _describe_members(state: DatabaseState) -> str:
     live = sum(member.is_live for member in state.members)
     planned = count_planned_nodes(state.plan)
-    total = len(state.members) if live >= planned else planned
+    # A surplus member of unknown state may have been decommissioned.
+    total = live + len(_with_liveness(state, Liveness.DEAD)) if live >= planned else planned
     known = "known to be " if _with_liveness(state, Liveness.UNKNOWN) else ""
     text = f"{live} of {total} members {'is' if live == 1 else 'are'} {known}live"
     worst_first = sorted(filter(attrgetter("reason"), state.members), key=attrgetter("liveness"), reverse=True)

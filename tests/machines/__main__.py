@@ -30,7 +30,8 @@ def main() -> int:
         os.close(lifetime)
 
 
-try:
-    sys.exit(main())
-except ProvisionError as error:
-    sys.exit(str(error))
+if __name__ == "__main__":
+    try:
+        sys.exit(main())
+    except ProvisionError as error:
+        sys.exit(str(error))
