@@ -10,7 +10,7 @@ questions:
   routes:
     title: Route exchange
     essential:
-      NET-ROUTE-008: "{nodes} have routes to the pods of {other_clusters}"
+      NET-ROUTE-008: "{nodes} have routes to remote pods"
       NET-ROUTE-006: The {regions} clusters are connected to exchange routes
       NET-ROUTE-005: The routing agents within each cluster are healthy
       NET-ROUTE-019: The agents know the nodes of {other_clusters}
@@ -25,7 +25,7 @@ questions:
   pods:
     title: Pod reachability
     essential:
-      NET-POD-002: "{nodes} reach the pods of {other_clusters}"
+      NET-POD-002: "{nodes} reach remote pods"
       NET-POD-006: Pods reach each other within each of the {regions} clusters
     related: [NET-POD, NET-UNDR-010]
     refuted_by:
@@ -35,12 +35,12 @@ questions:
       NET-POD-015: Packets between pods are lost
       NET-POD-022: Traffic to the database's ports is lost or late
       NET-POD-023: A node discards or diverts database traffic
-      NET-POL-005: "{database_pods} do not reach a peer or a dependency"
+      NET-POL-005: "{database_pods} cannot open a required connection"
     stand_ins: [calico, cilium]
   mtu:
     title: MTU and encapsulation
     essential:
-      NET-MTU-001: "{size_fits} the {paths} between the clusters{tunnel}"
+      NET-MTU-001: "{size_fits} the {paths}"
       NET-MTU-002: The probed paths between the clusters handle large packets
       NET-MTU-003: Bulk transfers between the {regions} clusters arrive unchanged
       NET-MTU-004: Pod traffic between the clusters is in the planned tunnel
@@ -71,7 +71,7 @@ questions:
       DB-SURV-001: Service resumed in time after a region's loss
       DB-SURV-002: Service resumed in time in a partition
       DB-SURV-005: No acknowledged write was lost in an outage
-      DB-SURV-012: The data is placed to survive the loss of any of the {regions} regions
+      DB-SURV-012: The data is placed to survive any region's loss
       DB-FORM-001: All {regions} regions have their planned database nodes
     related: [DB-SURV, DB-FORM]
     refuted_by:
@@ -87,7 +87,7 @@ questions:
       DB-FORM-002: The regions run separate databases
       NET-ROUTE-006: &split After a region's loss, two others would have no routes to each other
       NET-ROUTE-007: *split
-      NET-POL-005: "{database_pods} of two regions cannot open connections to each other"
+      NET-POL-005: "{database_pods} cannot connect across regions"
     stand_ins: [database]
   ports:
     title: Only {ports}

@@ -52,5 +52,8 @@ def assert_marks_follow_decisions(folder):
         assert not re.search(r'survive a region loss</small><b class="ok">', page)
     for listed in re.findall(r"<dt>Advisories</dt>.*?</dd>", page, re.DOTALL):
         assert not decided.keys() & set(re.findall(r'href="#(.*?)"', listed))
-    advisories = re.search(r"(\d+) advisor", report["gate"]["coverage"])
-    assert page.count('data-verdict="advisory"') == (int(advisories[1]) if advisories else 0)
+    advisories = [row for row in report["requirements"] if row["advisory"] and row["id"] not in decided]
+    assert page.count('data-verdict="advisory"') == len(advisories)
+    if not decided:
+        counted = re.search(r"(\d+) advisor", report["gate"]["coverage"])
+        assert len(advisories) == (int(counted[1]) if counted else 0)

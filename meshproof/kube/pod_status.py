@@ -16,8 +16,8 @@ from meshproof.kube.redaction import redact_log
 from meshproof.logs import ignore_errors
 from meshproof.model.availability import MISSING_SECRET, Problem, State
 
-MAX_MESSAGE = 300
-"""The most characters kept of a Kubernetes message. The output of a failed probe has no suitable limit."""
+MAX_MESSAGE = 1024
+"""The most characters kept of a message: the limit of an Event's note. A nested error has its reason at the end."""
 
 CLOCK_TOLERANCE = timedelta(minutes=2)
 """The allowed skew between runner, control plane and kubelet clocks. Probes also fail before a pod is unready."""

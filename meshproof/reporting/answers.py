@@ -276,7 +276,7 @@ def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
     notes = list(_notes(basis, run))
     if run.database and basis.question.name == SURVIVAL and basis.essential:
         answer, sentence = _answer_in_incident(basis, run.database, sentence)
-        present = _lower_first(run.database.text)
+        present = "" if run.has_failed else _lower_first(run.database.text)  # a failed run shows it separately
         notes = [present, "waived" if basis.waived else "", _stand_in_note(basis.question, run.stand_ins)]
     elif run.has_failed and basis.stated:
         sentence = _with_limits(sentence, basis, run)
@@ -372,7 +372,7 @@ def _gap_sentence(basis: _Basis) -> str:
     """Say where the facts are missing. If none were sought, the note says what the run would need."""
     checks = (check for row in basis.undecided for check in row.checks if check.verdict is Outcome.INCONCLUSIVE)
     gaps = [location for check in checks for location in check.locations]
-    return f"Facts are missing {describe_locations(gaps)}".rstrip() if gaps else ""
+    return f"No result {describe_locations(gaps)}".rstrip() if gaps else ""
 
 
 def _absence_sentence(basis: _Basis, plan: Plan) -> str:
@@ -419,14 +419,14 @@ def _sentence_fields(run: _Run, regions: int) -> dict[str, str]:
         "other_clusters": _describe_other_clusters(regions - 1),
         "nodes": _describe_nodes(run.measured),
         "size_fits": f"Packets of {size} bytes fit" if size else "The pods' MTU fits",
-        "paths": _describe_paths([any(results) for results in run.measured.pairs.values()]),
-        "tunnel": ", in the planned tunnel" if "NET-MTU-004" in met else "",
+        "paths": _describe_paths(run.measured, is_tunnel_verified="NET-MTU-004" in met),
     }
 
 
-def _describe_paths(working: Sequence[bool]) -> str:
+def _describe_paths(measured: Measured, *, is_tunnel_verified: bool) -> str:
+    working = [any(results) for results in measured.pairs.values()]
     if all(working):
-        return "paths"
+        return "planned tunnel" if is_tunnel_verified else "paths between clusters"
     return "working paths" if any(working) else "planned paths"
 
 
@@ -568,21 +568,14 @@ def _pod_evidence(plan: Plan, *, from_database: bool) -> str:
 
 
 def _next_step(basis: _Basis, run: _Run) -> str:
-    if row := next(iter((*basis.refuting, *basis.failed, *basis.violated)), None):
-        return f"fix {_lowest_cause(row, run.results)}, then {_run_again(row, run)}"
+    """Return what would make an answer a yes; "" while a violation fails the run, since its cause has the advice."""
+    if basis.failed or any(Status.FAILS in row.statuses for row in run.results.rows):
+        return ""
     if undecided := basis.worst_undecided:
         return _decide(undecided, run)
     if basis.waived:
         return f"fix {basis.waived[0].requirement.id}, then remove its entry from `waivers` in {run.file}"
     return ""
-
-
-def _lowest_cause(row: RequirementResult, results: RunResults) -> str:
-    """Return the id of a requirement's root cause, else of its lowest cause, else its own. Advisories are skipped."""
-    roots = filter(None, (results.root_cause, *results.other_causes))
-    explaining = [root.requirement for root in roots if row.requirement.id in root.explains]
-    causes = (identifier for identifier in (*explaining, *row.follows_from) if not results.row(identifier).advisory)
-    return next(causes, row.requirement.id)
 
 
 def _decide(row: RequirementResult, run: _Run) -> str:

@@ -41,7 +41,7 @@ from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
 from meshproof.model.formatting import escape_controls
 from meshproof.model.setup import Correction
 from meshproof.model.subjects import Location
-from meshproof.model.verdict import Outcome, Setting, conclude
+from meshproof.model.verdict import Finding, Outcome, Setting, conclude
 from meshproof.model.version import VERSION
 from meshproof.reporting.advice import Advisor, fixes_of
 from meshproof.reporting.aggregation import CheckResult, RequirementResult
@@ -79,6 +79,8 @@ from meshproof.storage.manifest import Manifest, Provenance
 from meshproof.storage.run_folder import Run, count_retries
 
 F = TypeVar("F")
+
+MAX_OBSERVATIONS = 3
 
 
 @dataclass(frozen=True)
@@ -424,6 +426,9 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
     if check and (is_step or len(findings) < len(check.violations)):
         part = conclude(expected=check.expected, examined=check.examined, violations=findings, gaps=())
         observed, text = part.observed, part.cause or ""
+    if len(findings) > 1:  # a check may have appended a caveat, which must stay
+        counted = conclude(expected="", examined=len(findings), violations=findings, gaps=())
+        observed = observed.replace(counted.observed, _observed_at_first_place(counted.findings))
     return {
         "layer": cause.layer,
         "requirement": cause.requirement,
@@ -437,6 +442,14 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
         **_step_data([finding.correction for finding in findings if finding.correction], report),
         **_advice_data(cause, row.requirement, report),
     }
+
+
+def _observed_at_first_place(findings: Sequence[Finding]) -> str:
+    """Return all that is wrong with the first subject of a cause. `RootCauseEntry.where` has the other subjects."""
+    subject = findings[0].subject
+    own = list(dict.fromkeys(finding.observed for finding in findings if finding.subject == subject))
+    more = f" (and {len(own) - MAX_OBSERVATIONS} more)" if own[MAX_OBSERVATIONS:] else ""
+    return f"{subject}: {'; '.join(own[:MAX_OBSERVATIONS])}{more}"
 
 
 def _step_data(corrections: Sequence[Correction], report: Report) -> dict[str, Any]:

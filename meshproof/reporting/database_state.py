@@ -11,7 +11,7 @@ from meshproof.analysis.service.health import check_canaries, failing_heartbeats
 from meshproof.analysis.service.liveness import Liveness, Member
 from meshproof.analysis.service.quorum import Loss, has_system_range
 from meshproof.analysis.service.state import DatabaseState
-from meshproof.model.facts import Placement
+from meshproof.model.facts import Database, Gateway, Placement
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.plan import Plan
 from meshproof.model.subjects import locate
@@ -43,9 +43,9 @@ class PresentState:
 
     @property
     def headline(self) -> str:
-        """A sentence about the quorum, or about why it is unknown."""
+        """A sentence that says whether the database serves or has a quorum, or why that is unknown."""
         if self.state.database:
-            return _describe_quorum(self.state)
+            return _describe_quorum(self.state, self.state.database)
         if self.failure:
             return f"The database's state is unknown, since {self.failure}"
         return "The database was not queried"
@@ -61,8 +61,8 @@ class PresentState:
 
     @property
     def text(self) -> str:
-        """The summary, followed by the results of the canaries and the time of the reading."""
-        return "; ".join(filter(None, (self.summary, self.canaries, self.time)))
+        """The summary, followed by any failed login, the results of the canaries and the time of the reading."""
+        return "; ".join(filter(None, (self.summary, self._failed_logins, self.canaries, self.time)))
 
     @property
     def next_loss(self) -> str:
@@ -103,6 +103,12 @@ class PresentState:
         return f"read at {read_at.astimezone(UTC):%H:%M:%S} UTC" if read_at else ""
 
     @property
+    def _failed_logins(self) -> str:
+        logins = _logins(self.state, self.state.database) if self.state.database else []
+        failed = [login.region for login in logins if not login.node]
+        return f"the SQL login failed in {format_list(failed)}" if failed else ""
+
+    @property
     def _ready_pods(self) -> str:
         ready = [member.region for member in self.state.members if member.liveness is Liveness.READY]
         where = f", in {format_list(dict.fromkeys(ready))}" if ready else ""
@@ -130,7 +136,7 @@ def _with_liveness(state: DatabaseState, liveness: Liveness) -> list[Member]:
     return [member for member in state.members if member.liveness is liveness]
 
 
-def _describe_quorum(state: DatabaseState) -> str:
+def _describe_quorum(state: DatabaseState, database: Database) -> str:
     quorum = state.quorum
     if quorum.holds is None:
         reported = ", though no member reports an unavailable range" if state.quorum_by_gauges.holds else ""
@@ -138,7 +144,7 @@ def _describe_quorum(state: DatabaseState) -> str:
     serving = _serving_regions(state)
     where = f" in {format_list(serving)}" if 0 < len(serving) < len(state.plan.regions) else ""
     if quorum.holds:
-        return f"The database has a quorum{where}"
+        return f"The database {'serves' if _has_answered(state, database) else 'has a quorum'}{where}"
     text = f"database {quorum.failure}"
     if has_system_range(quorum.units):
         text = "database has no quorum for its system ranges, which every table needs"
@@ -146,6 +152,24 @@ def _describe_quorum(state: DatabaseState) -> str:
         text += f", {'also ' * state.is_stopped}of {_name_tables(state.plan, quorum.units)}"
     # The members of lost regions may still have a quorum among themselves.
     return f"Seen from {format_list(serving)}, the {text}" if where and _has_lost_region(state) else f"The {text}"
+
+
+def _has_answered(state: DatabaseState, database: Database) -> bool:
+    """Return whether SQL was tried in the regions with a live member, and no login, statement or canary has failed."""
+    logins = _logins(state, database)
+    if not logins or any(gap.shows_fault for gap in database.gaps):
+        return False
+    if _describe_partition(state):  # a range can be unavailable to the members that do not reach its leaseholder
+        return False
+    if any(not login.node or False in (login.read, login.written) for login in logins):
+        return False
+    return not check_canaries(state.plan, database.canaries).violations
+
+
+def _logins(state: DatabaseState, database: Database) -> list[Gateway]:
+    """Return the SQL logins in the regions that have a live member."""
+    regions = _serving_regions(state)
+    return [gateway for gateway in database.gateways if gateway.region in regions]
 
 
 def _has_lost_region(state: DatabaseState) -> bool:

@@ -305,14 +305,17 @@ class Gate:
 
     @property
     def coverage(self) -> str:
-        """One line: the number of requirements per verdict, and the filters."""
+        """One line: how many requirements fail the gate or, if none does, how many have each verdict; the filters."""
         rows = list(filter(self._is_counted, self.results.rows))
-        unmet = [row for row in rows if row.verdict is not Outcome.MET]
-        noun = "selected requirements" if self.filters else "requirements"
-        parts = [
-            f"{self.verified} of {len(rows)} {noun} met",
-            format_labels(label_verdict(row.verdict, self.marks_of(row)) for row in unmet),
-        ]
+        total = f"{len(rows)} {'selected requirements' if self.filters else 'requirements'}"
+        if violated := sum(map(self._is_failure, rows)):
+            parts = [f"{violated} of {total} violated"]
+        elif undecided := sum(map(self.blocks, rows)):
+            parts = [f"{undecided} of {total} could not be verified"]
+        else:
+            unmet = [row for row in rows if row.verdict is not Outcome.MET]
+            labels = format_labels(label_verdict(row.verdict, self.marks_of(row)) for row in unmet)
+            parts = [f"{self.verified} of {total} met", labels]
         if self.expired:
             parts.append(pluralize(len(self.expired), "expired waiver"))
         counts = ", ".join(filter(None, parts))

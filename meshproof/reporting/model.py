@@ -268,6 +268,12 @@ class RootCauseEntry(_Model):
     clusters: tuple[str, ...] = Field(default=(), description="Those that `apply` is for, with their API servers.")
 
     @property
+    def other_places(self) -> str:
+        """The second and the third place of the cause, and a count of the rest. `observed` begins with the first."""
+        hidden = len(self.where[3:])
+        return "; ".join((*self.where[1:3], f"and {hidden} more") if hidden else self.where[1:])
+
+    @property
     def advice_label(self) -> str:
         """The label of the advice: "fix" or "next check", or "remedy" in a report of version 0.2.0."""
         if "fix" not in self.model_fields_set:  # a report of version 0.2.0 does not say
@@ -435,6 +441,15 @@ class Compliance(_Model):
         return [gap for gap in findings if gap.reason and gap.advice]
 
     @property
+    def problems(self) -> list[str]:
+        """What a failed run's reports begin with: the root cause, what prevents observation, the database's state."""
+        if self.passed:
+            return []
+        causes = [self.root_cause.observed] if self.root_cause and self.has_failing_violation else []
+        obstacles = [f"{gap.subject}: {gap.observed}" for gap in self.obstacles[:3]]
+        return list(filter(None, (*causes, *obstacles, self.database)))
+
+    @property
     def unaccounted(self) -> list[RequirementEntry]:
         """The inconclusive requirements for which no cause, error of the run or obstacle in their regions accounts."""
         rows = [row for row in self.unexplained(Outcome.INCONCLUSIVE) if row.reason != self.run.problem]
@@ -462,15 +477,18 @@ class Compliance(_Model):
         return causes
 
     def traced(self, cause: RootCauseEntry) -> str:
-        """Return where the first flow that a cause can explain was lost; "" if none was traced or it `is_known`."""
+        """Return where the first flow that a cause can explain was lost; "" if no trace adds to what is known."""
         if cause.is_known:  # which is more exact than a hop
             return ""
         if cause.step and cause.step.shares_identities:  # without the updates, packets are lost at any hop
             return ""
         explained = {cause.requirement, *cause.explains}
         traces = [trace for trace in self.traces if explained.intersection(trace.requirements)]
-        traces.sort(key=lambda trace: trace.loss is None)
-        return traces[0].summary if traces else ""
+        if not traces:
+            return ""
+        trace = min(traces, key=lambda trace: trace.loss is None)
+        is_vague = trace.loss and not trace.loss.transit_node and len(trace.loss.hops) > 2 and not trace.changes
+        return "" if is_vague else trace.summary
 
     def consequences(self, cause: RootCauseEntry) -> list[RequirementEntry]:
         """Return the violated and the inconclusive requirements that follow from a cause, in this order."""

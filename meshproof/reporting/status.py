@@ -64,13 +64,14 @@ def gate_error(compliance: Compliance) -> str | None:
 def run_properties(compliance: Compliance) -> dict[str, str]:
     """Return the result, the answers, the diagnosis, the waivers and the header as unescaped values by label."""
     properties = {"Result": compliance.summary}
-    if compliance.database and not compliance.passed:
-        properties["Database"] = compliance.database
+    if compliance.problems:
+        properties["State"] = ". ".join(compliance.problems)
     for entry in compliance.answers:
         details = "; ".join(filter(None, (entry.text, entry.step)))
         properties[entry.title] = f"{entry.answer.label}: {details}"
     for label, cause in compliance.causes.items():
-        properties[label] = f"{cause.observed} ({cause.requirement})"
+        others = cause.other_places and f"; also at {cause.other_places}"
+        properties[label] = f"{cause.observed}{others} ({cause.requirement})"
     for number, trace in enumerate(compliance.traces, start=1):
         properties[f"Trace {number}"] = f"{trace.title}: {trace.summary}"
     for number, conflict in enumerate(compliance.contradictions, start=1):

@@ -139,8 +139,7 @@ def _without_notes(answer: AnswerEntry, compliance: Compliance) -> AnswerEntry:
     The result of outages keeps its scope: the regions that were lost, and the data that was not measured.
     """
     if answer.question == SURVIVAL and compliance.outages and answer.answer is not Answer.NO:
-        notes = tuple(note for note in answer.notes if note.lower() != compliance.database.lower())
-        return answer.model_copy(update={"notes": notes})
+        return answer
     return answer.model_copy(update={"notes": ()}) if answer.figure else answer
 
 
@@ -233,7 +232,7 @@ def _failed_fields(compliance: Compliance, rerun: str) -> Iterator[_Field]:
         yield from _inconclusive(compliance, compliance.unaccounted, _Priority.HIGH)
         yield from _untested(compliance, _Priority.HIGH)
     else:
-        yield from _inconclusive(compliance, compliance.unaccounted, _Priority.HIGH)
+        yield from _inconclusive(compliance, compliance.unaccounted, _Priority.ALWAYS)
         yield from _untested(compliance, _Priority.HIGH)
         yield from _causes(compliance)
     if rerun:
@@ -307,6 +306,7 @@ def _causes(compliance: Compliance) -> Iterator[_Field]:
         priority, colour, also = _Priority.NORMAL, "yellow", "Also advisory"
     for heading, cause in others[:1]:
         yield _Field(heading, [f"{cause.requirement}: {_what_is_wrong(cause)}"], None, priority, colour)
+        yield _Field("  also at", [cause.other_places], None, priority)
         yield _advice(cause, _Priority.LOW)
     if rest := [cause.requirement for _, cause in others[1:]]:
         yield _Field("Other causes", [f"{format_list(rest)}; see the report"], 1, priority, colour)
@@ -328,14 +328,15 @@ def _first_violation(rows: Sequence[RequirementEntry]) -> str:
 def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> Iterator[_Field]:
     row = compliance.requirement(cause.requirement)
     yield _Field(heading, [cause.observed], None, colour="red")
-    yield _Field("  also at", [_other_places(cause)], None, _Priority.HIGH)
+    yield _Field("  also at", [cause.other_places], None)
     if {row.id, *cause.explains}.isdisjoint(compliance.gate.blocking):
         yield _Field("  violates", [f"{row.id}; {row.gate}"], None)
         yield _Field("  risk", [row.risk], None, _Priority.HIGH)
     else:
         yield _Field("  violates", [row.id])
     yield _Field(f"  {cause.text_label}", [cause.text], None)
-    yield _Field("  setup step", [cause.step.value if cause.step else ""], None, _Priority.HIGH)
+    if cause.step and not cause.is_inferred:  # an inferred step only repeats the likely cause, and sounds certain
+        yield _Field("  setup step", [cause.step.value], None, _Priority.HIGH)
     yield _Field("  traced", [compliance.traced(cause)], None, _Priority.HIGH)
     yield _advice(cause, _Priority.ALWAYS)
     # Unlike a command to confirm, another run is not read-only: it can inject an outage.
@@ -348,11 +349,6 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
             yield _Field("  confirm", commands, 0, _Priority.NORMAL)
     elif row.repeat:
         yield _Field("  run again", [row.repeat], 0, _Priority.NORMAL)
-
-
-def _other_places(cause: RootCauseEntry) -> str:
-    """Name the second and the third place of a cause, and count the rest. `observed` begins with the first."""
-    return "; ".join(_first(cause.where[1:], SHOWN_ITEMS - 1))
 
 
 def _advice(cause: RootCauseEntry, priority: _Priority) -> _Field:
@@ -370,6 +366,7 @@ def _advice(cause: RootCauseEntry, priority: _Priority) -> _Field:
 def _advisory(compliance: Compliance, heading: str, cause: RootCauseEntry) -> Iterator[_Field]:
     row = compliance.requirement(cause.requirement)
     yield _Field(heading, [f"{row.id}: {_what_is_wrong(cause)}"], None, _Priority.NORMAL, "yellow")
+    yield _Field("  also at", [cause.other_places], None, _Priority.NORMAL)
     if row.mark == "undecided":
         yield _Field("  gate", [row.gate], 2, _Priority.HIGH)
     yield _Field("  risk", [row.risk], None, _Priority.NORMAL)
@@ -394,7 +391,7 @@ def _inconclusive(compliance: Compliance, rows: Sequence[RequirementEntry], prio
         yield _Field("  next step", [advice.text if advice else ""], None)
     reasons = grouped((row.reason, row.id) for row in rows if not row.unobserved)
     items = [_group(ids, reason) for reason, ids in reasons.items()]
-    yield _Field("Inconclusive", _first(items, SHOWN_GROUPS), 2, priority, "yellow")
+    yield _Field("Inconclusive", _first(items, SHOWN_GROUPS), None, priority, "yellow")
     if reasons and _is_undecided(compliance):
         example = compliance.requirement(next(iter(reasons.values()))[0])
         yield _Field("  next check", [_investigation(compliance, example)], None, priority)

@@ -175,7 +175,7 @@ requirements:
     remedy: >-
       For a wrong FQDN, set the StatefulSet's `serviceName` or the pod's `subdomain` to the headless Service that
       `database.service` names. Otherwise check that the pods' `dnsPolicy` and `dnsConfig` keep `svc.cluster.local` in
-      the search list, and that the FQDNs resolve (NET-DNS-006).
+      the search list, and that the FQDNs resolve.
     layer: dns
     symptom_of: [pod-records-missing, remote-dns-unreachable]
     causes: [dns-failure, NET-POD-008]

@@ -122,8 +122,7 @@ requirements:
         be read, or policy treats the test pods differently from the database pods.
         Also after any other reset from a real pod.
     next_check: >-
-      Check the ingress and egress rules for these ports in both clusters, and that policy knows the remote pods
-      (NET-POL-016).
+      Check the ingress and egress rules for these ports in both clusters, and that policy knows the remote pods.
     remedy: >-
       Allow the reported ports in every cluster, for ingress and egress, between the database pods of all regions,
       including the local one, and to the database's dependencies. The policy engine must be able to identify remote

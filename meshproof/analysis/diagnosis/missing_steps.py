@@ -112,7 +112,7 @@ class RegionTraffic:
         if secrets := sorted({peering.secret_ref[0] for peering in peerings if peering.secret_ref}):
             # Linux drops a segment without the right TCP MD5 signature, and does not answer it (RFC 2385, 2.0).
             cause += f". A missing or wrong password in the Secret {format_list(secrets)} looks alike"
-            check += " Check that this Secret exists, and is the same at both ends."
+            check += f" Check that the Secret {format_list(secrets)} exists, and is the same at both ends."
         return InferredStep(SetupStep.BGP_FIREWALL, pairs, (_SESSIONS,), cause, check)
 
     def _mesh_firewall(self) -> InferredStep:

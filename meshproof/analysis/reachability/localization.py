@@ -163,7 +163,8 @@ def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Fi
                 cause = "it, or one of its backends, is faulty or cannot reach its upstream"
                 advice = NextCheck("Read the logs of the pods behind this address, and check their nodes' filters.")
                 subject = ObjectRef(region, target)
-                violations.append(Finding(subject, expected, _describe(clients[0]), cause=cause, advice=advice))
+                observed = _describe(clients[0], target="it")
+                violations.append(Finding(subject, expected, observed, cause=cause, advice=advice))
                 broken_servers |= {region} if kind is SampleKind.SERVER else set()
             elif kind is not SampleKind.RESOLVER or region not in broken_servers:  # the Service leads to that server
                 cause = "a filter, packet loss or stale Service rules on this node"
@@ -195,7 +196,7 @@ def describe_samples(samples: Iterable[ServiceSample]) -> str:
     return f"; below {bound:.0%} failures on each of {len(counts)} paths" if counts else ""
 
 
-def _describe(sample: ServiceSample) -> str:
+def _describe(sample: ServiceSample, target: str = "") -> str:
     rounds = ", then ".join(f"{failures} of {trials}" for failures, trials in sample.rounds)
     zone = sample.zone and f" for the zone of {sample.zone}"
-    return f"{rounds} requests to {sample.target}{zone} failed ({sample.error})"
+    return f"{rounds} requests to {target or sample.target}{zone} failed ({sample.error})"

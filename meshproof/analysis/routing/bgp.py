@@ -29,7 +29,7 @@ _ANSWERS = ("Received:", "Error:", "refused", "reset by peer", "closed")
 
 def describe_state(session: BgpSession) -> str:
     """Return the state and BIRD's last error, if any."""
-    return session.state + (f" ({session.error})" if session.error else "")
+    return f"BGP state {session.state}" + (f" ({session.error})" if session.error else "")
 
 
 def down_cause(session: BgpSession) -> str | None:

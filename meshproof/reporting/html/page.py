@@ -26,6 +26,7 @@ from meshproof.model.facts import (
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import Plan
 from meshproof.model.unreachable import REQUIREMENT as NODES
+from meshproof.model.unreachable import lost_regions
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.answers import SURVIVAL
 from meshproof.reporting.html.cells import Cell, Decisions, Observation
@@ -99,6 +100,8 @@ def _measurements(run: FinishedRun) -> dict[str, Any]:
     matrices = build_matrices(plan, probes, performance, run.facts("mtu", Mtu), decisions)
     routing, federation = run.facts("routing", Routing), run.facts("federation", Federation)
     enforcement, outages = run.facts("enforcement", Enforcement), outage_rows(run)
+    inventory = run.facts("inventory", Inventory)
+    lost = lost_regions((*run.fleet.unreachable, *(inventory.unreachable if inventory else ())))
     return {
         "decisions": decisions,
         "outage_rows": outages,
@@ -106,8 +109,8 @@ def _measurements(run: FinishedRun) -> dict[str, Any]:
         "plan": plan,
         "positions": place_regions(plan),
         "matrices": matrices,
-        "links": build_links(plan, matrices, routing, federation, decisions),
-        "down": down_by_region(run.fleet, run.facts("inventory", Inventory), decisions["nodes"]),
+        "links": build_links(plan, matrices, routing, federation, decisions, lost),
+        "down": down_by_region(run.fleet, inventory, decisions["nodes"]),
         "refuted_survival": _refuted_survival(run.compliance),
         "survival_cells": {
             entry: _survival_cell(plan, entry, decisions["survival"]) for entry in run.compliance.survival

@@ -1,7 +1,7 @@
 """The regions, with what is down in each, and the state of the links between them."""
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 from itertools import combinations
@@ -44,19 +44,26 @@ def build_links(
     routing: Routing | None,
     federation: Federation | None,
     decisions: Mapping[str, Decisions],
+    lost: Collection[str] = (),
 ) -> list[Link]:
     """Return a link per pair of regions, broken ones first. `decisions` has the keys "peering" and "datastore".
 
-    Layers without any observation or finding are omitted.
+    Layers without any observation or finding are omitted. So is a session with a `lost` region that seems to be up:
+    it was read before the loss, or before its hold timer expired.
     """
     measured = {name: matrix.regions for name, matrix in matrices.items()}
     peering, datastore = decisions["peering"], decisions["datastore"]
     if plan.cni is not Cni.CALICO_BGP:  # Cilium exchanges routes through the datastore
         peering, datastore = Decisions(()), Decisions(peering.rows + datastore.rows)
+
+    def session_cells(sessions: Iterable[tuple[RegionPair, bool]], results: Decisions) -> dict[RegionPair, Cell]:
+        current = ((pair, is_up) for pair, is_up in sessions if not is_up or set(pair).isdisjoint(lost))
+        return _session_cells(plan, current, results)
+
     layers = {
         "Underlay": measured.get("underlay"),
-        "BGP": _session_cells(plan, _bgp_sessions(plan, routing) if routing else (), peering),
-        "Datastore": _session_cells(plan, _datastore_sessions(plan, federation) if federation else (), datastore),
+        "BGP": session_cells(_bgp_sessions(plan, routing) if routing else (), peering),
+        "Datastore": session_cells(_datastore_sessions(plan, federation) if federation else (), datastore),
         "Pods": measured.get("pods"),
         "IPv6": measured.get("ipv6"),
         "MTU": measured.get("mtu"),

@@ -18,7 +18,7 @@ from tests.cases.real_faults.test_real_faults import replay
 
 HERE = Path(__file__).parent
 HEALTHY = HERE.parent / "real_faults/calico-probes-healthy"
-NO_RETURN = "a member that stops may not return until the root cause is fixed"
+NO_RETURN = "a member that stops may not return"
 
 
 @pytest.fixture

@@ -39,6 +39,6 @@ def test_a_lost_region_is_the_root_cause(lab, control, admins, meshproof, tmp_pa
     screen = " ".join(run.stdout.rpartition("] teardown")[2].split())
     assert run.returncode == 1, run.stdout + run.stderr
     assert f"{lost.name}: the region is lost" in screen
-    assert f"has a quorum in {others[0].name} and {others[1].name}" in screen, run.stdout
+    assert f"serves in {others[0].name} and {others[1].name}" in screen, run.stdout
     assert "Left behind" not in screen
     assert own_objects() <= before

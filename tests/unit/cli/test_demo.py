@@ -30,7 +30,7 @@ def test_names_the_rejected_route(tmp_path):
     assert "meant to fail" in lines[0]
     answer = [
         "FAILED: *",
-        "Database *has a quorum*members are live*",
+        "Database *serves*members are live*",
         "Root cause *node-2 -> 192.168.64.128/26*no route",
         "  violates *NET-ROUTE-008",
         "  likely *filter*",

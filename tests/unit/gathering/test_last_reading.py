@@ -197,10 +197,10 @@ def next_loss(run, scenario, monkeypatch):
 @pytest.mark.parametrize(
     ("requirement", "outcome", "text"),
     [
-        ("NET-DNS-006", Outcome.VIOLATED, "a member that stops may not return until NET-DNS-006 is met"),
-        ("NET-DNS-006", Outcome.INCONCLUSIVE, "a member that stops may not return, since NET-DNS-006 is not verified"),
-        ("NET-ROUTE-006", Outcome.INCONCLUSIVE, "since NET-ROUTE-006 is not verified"),
-        ("DB-FORM-001", Outcome.VIOLATED, "until DB-FORM-001 is met"),
+        ("NET-DNS-006", Outcome.VIOLATED, "a member that stops may not return"),
+        ("NET-DNS-006", Outcome.INCONCLUSIVE, "the run could not verify that a member would return"),
+        ("NET-ROUTE-006", Outcome.INCONCLUSIVE, "the run could not verify that a member would return"),
+        ("DB-FORM-001", Outcome.VIOLATED, "a member that stops may not return"),
         ("NET-DNS-005", Outcome.INCONCLUSIVE, TOLERATED),
         ("NET-POL-011", Outcome.VIOLATED, TOLERATED),
     ],
@@ -230,4 +230,4 @@ def test_the_fault_of_a_member_is_not_repeated_as_a_refusal(next_loss, scenario)
     scenario.drain(3)
     unready = row("DB-FORM-004", Outcome.VIOLATED)
     assert next_loss(unready, row("NET-DNS-006", Outcome.INCONCLUSIVE)).endswith("members are ready and connected")
-    assert next_loss(unready, row("NET-DNS-006", Outcome.VIOLATED)).endswith("until NET-DNS-006 is met")
+    assert next_loss(unready, row("NET-DNS-006", Outcome.VIOLATED)).endswith("a member that stops may not return")

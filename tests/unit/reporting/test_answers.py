@@ -22,6 +22,7 @@ from meshproof.reporting.allure.results import render_results
 from meshproof.reporting.answers import Measured, answer_questions
 from meshproof.reporting.gate import Gate
 from meshproof.reporting.html.page import render_html
+from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.markdown import render_markdown, render_summary
 from meshproof.reporting.model import Answer
 from meshproof.storage.facts import read_facts
@@ -62,9 +63,9 @@ def test_yes_has_the_sentence_of_the_first_essential_requirement_and_no_step():
     found = answer_questions(results(), plan, measured=Measured(nodes=6, probed_nodes=6, packet_size=1480))
     assert {(answer.answer, answer.step, answer.unmet) for answer in found} == {(Answer.YES, "", ())}
     assert [answer.text for answer in found] == [
-        "All 6 nodes have routes to the pods of both other clusters",
-        "All 6 nodes reach the pods of both other clusters",
-        "Packets of 1480 bytes fit the paths between the clusters, in the planned tunnel",
+        "All 6 nodes have routes to remote pods",
+        "All 6 nodes reach remote pods",
+        "Packets of 1480 bytes fit the planned tunnel",
         "All 3 clusters resolve every database pod",
         "Service resumed in time after a region's loss",
         "Database pods accept only the declared sources and ports",
@@ -99,15 +100,15 @@ def test_the_answer_says_whether_all_ports_were_scanned(scans, sampled):
 
 def test_the_tunnel_is_claimed_only_if_it_was_verified():
     found = answer("mtu", row("NET-MTU-004", Outcome.INCONCLUSIVE))
-    assert found.text == "The pods' MTU fits the paths between the clusters (NET-MTU-004 is inconclusive)"
+    assert found.text == "The pods' MTU fits the paths between clusters (NET-MTU-004 is inconclusive)"
 
 
 @pytest.mark.parametrize(
     ("nodes", "probed", "regions", "expected"),
     [
-        (4, 4, 2, "All 4 nodes reach the pods of the other cluster"),
-        (7, 6, 3, "The 6 probed nodes of 7 reach the pods of both other clusters"),
-        (0, 0, 4, "The checked nodes reach the pods of all 3 other clusters"),
+        (4, 4, 2, "All 4 nodes reach remote pods"),
+        (7, 6, 3, "The 6 probed nodes of 7 reach remote pods"),
+        (0, 0, 4, "The checked nodes reach remote pods"),
     ],
 )
 def test_a_sentence_counts_only_what_was_probed(nodes, probed, regions, expected):
@@ -172,26 +173,26 @@ def test_other_verdicts(changed, expected):
     assert answer("routes", changed).answer is expected
 
 
-def test_a_violation_wins_over_what_is_untested_and_names_its_cause():
+def test_a_violation_wins_over_what_is_untested_and_leaves_the_advice_to_its_cause():
     violated = row("NET-POD-006", Outcome.VIOLATED, "dropped", follows_from=("NET-ROUTE-008",))
     found = answer("pods", row("NET-POD-002", Outcome.NOT_TESTED), violated)
-    assert (found.answer, found.step) == (Answer.NO, "fix NET-ROUTE-008, then run `meshproof run FILE`")
+    assert (found.answer, found.step) == (Answer.NO, "")
     assert found.figure == "Some pods of one cluster do not reach each other"
 
 
 @pytest.mark.parametrize(
-    ("name", "violated", "note", "step"),
+    ("name", "violated", "note"),
     [
-        ("routes", ["NET-ROUTE-020"], "1 advisory", ""),
-        ("dns", ["NET-DNS-013"], "1 advisory", ""),
-        ("routes", ["NET-ROUTE-002", "NET-ROUTE-020"], "2 advisories", ""),
-        ("routes", ["NET-ROUTE-003"], "1 related violation", "fix NET-ROUTE-003, then run `meshproof run FILE`"),
-        ("mtu", ["NET-MTU-010"], "1 related violation", "fix NET-MTU-010, then run `meshproof run FILE`"),
+        ("routes", ["NET-ROUTE-020"], "1 advisory"),
+        ("dns", ["NET-DNS-013"], "1 advisory"),
+        ("routes", ["NET-ROUTE-002", "NET-ROUTE-020"], "2 advisories"),
+        ("routes", ["NET-ROUTE-003"], "1 related violation"),
+        ("mtu", ["NET-MTU-010"], "1 related violation"),
     ],
 )
-def test_violations_that_leave_the_sentence_true_are_counted(name, violated, note, step):
+def test_violations_that_leave_the_sentence_true_are_counted(name, violated, note):
     found = answer(name, *(row(requirement, Outcome.VIOLATED) for requirement in violated))
-    assert (found.answer, found.notes, found.step) == (Answer.YES, (note,), step)
+    assert (found.answer, found.notes, found.step) == (Answer.YES, (note,), "")
 
 
 def test_survival_has_the_worst_rto_and_names_the_stand_in():
@@ -260,13 +261,27 @@ def test_the_manual_and_the_ci_templates_name_the_questions():
         assert set(names.split(",")) == set(QUESTIONS) - {"survival", "ports"}
 
 
-def test_every_report_has_the_answers_before_the_root_cause(tmp_path):
+def test_every_report_leads_with_what_is_broken_the_database_and_the_answers(tmp_path):
     run = finished_run(tmp_path, {"NET-DNS-006": "NXDOMAIN"})
+    run = FinishedRun(run.folder, run.compliance.model_copy(update={"database": "It serves"}))
     allure = render_results(run)["environment.properties"].decode().replace("\\ ", " ")
     for report in (render_summary(run), render_markdown(run), render_html(run), allure):
         lead = report[: report.index("Root cause")]
         assert [answer.title for answer in run.compliance.answers if answer.title not in lead] == []
-        assert "fix NET-DNS-006" in lead
+        assert lead.index("NXDOMAIN") < lead.index("It serves") < lead.index("Route exchange")
+
+
+@pytest.mark.parametrize(("regions", "others"), [(2, "the other cluster"), (3, "both other"), (4, "all 3 other")])
+def test_a_sentence_counts_the_other_clusters(regions, others):
+    plan = replace(PLAN, regions=(PLAN.regions * 2)[:regions])
+    dns = answer_questions(results(row("NET-DNS-006", Outcome.NOT_TESTED)), plan)[3]
+    assert dns.figure.startswith(f"Each cluster reaches the DNS servers of {others}")
+
+
+def test_no_answer_asks_for_more_access_while_a_violation_fails_the_run():
+    untested = row("NET-DNS-006", Outcome.NOT_TESTED, "needs more access")
+    assert answer("dns", untested).step
+    assert not answer("dns", untested, row("NET-POD-002", Outcome.VIOLATED)).step
 
 
 NODE_ACCESS = {Capability.CNI_AGENTS, Capability.NODE_PROBES}

@@ -137,6 +137,15 @@ def test_sessions_can_break_a_link_but_not_prove_it():
     assert [link.mark for link in links] == ["failed", "neutral", "neutral"]
 
 
+@pytest.mark.parametrize(("state", "expected"), [("Established", None), ("Active", "0/1")])
+def test_no_session_with_a_lost_region_is_shown_as_up(state, expected):
+    sessions = tuple(replace(session, state=state) for session in recorded(Routing).sessions)
+    links = build_links(PLAN, {}, Routing(sessions, ()), None, about_peering(decided("failed")), lost=[C])
+    cells = {link.ends: link.layers["BGP"] for link in links}
+    assert [cell and cell.text for cell in cells[B, C]] == [expected, expected]
+    assert all(cells[A, B])
+
+
 @pytest.mark.parametrize(("has_sessions", "text"), [(True, "1/1"), (False, "none seen")])
 def test_a_finding_breaks_a_link_on_which_no_session_is_down(has_sessions, text):
     routing = recorded(Routing) if has_sessions else None

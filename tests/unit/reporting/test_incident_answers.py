@@ -6,7 +6,7 @@ from itertools import permutations
 import pytest
 
 from meshproof.analysis.service.state import DatabaseState
-from meshproof.model.facts import Database, NodeRole
+from meshproof.model.facts import Database, Gap, NodeRole
 from meshproof.model.layer import Layer
 from meshproof.model.subjects import LinkRef, NodeRef, PathRef, RegionRef
 from meshproof.model.verdict import Finding, Outcome, conclude
@@ -66,10 +66,10 @@ def test_other_pairs_work_only_if_all_their_probes_passed(changed, sentence):
     [
         ({"gaps": [EAST, PathRef(WEST, EAST)]}, "Apart from us-east-1, both clusters resolve every database pod"),
         ({"gaps": [NODE]}, "Apart from us-east-1/n1, all 3 clusters resolve every database pod"),
-        ({"gaps": [EAST, WEST]}, "Facts are missing in us-east-1 and us-west-1"),
-        ({"gaps": [EAST, "no place"]}, "Facts are missing in us-east-1"),
-        ({"gaps": [EAST], "examined": 0}, "Facts are missing in us-east-1"),
-        ({"reference_gaps": [EAST], "violations": [WEST]}, "Facts are missing in us-east-1"),
+        ({"gaps": [EAST, WEST]}, "No result in us-east-1 and us-west-1"),
+        ({"gaps": [EAST, "no place"]}, "No result in us-east-1"),
+        ({"gaps": [EAST], "examined": 0}, "No result in us-east-1"),
+        ({"reference_gaps": [EAST], "violations": [WEST]}, "No result in us-east-1"),
     ],
 )
 def test_the_rest_is_claimed_only_with_evidence(facts, sentence):
@@ -84,7 +84,7 @@ def test_the_rest_is_claimed_only_with_evidence(facts, sentence):
             NodeRole.REPLICA,
             True,
             Answer.PARTLY,
-            "The loss of * would stop the database (* a quorum in * and *: 2 of 3 members are live; * is down*",
+            "The loss of * would stop the database (the database serves in * and *: 2 of 3 members are live; * is down*",
         ),
         (NodeRole.REPLICA, None, Answer.PARTLY, "*quorum is unknown: 2 of 3*"),
         (NodeRole.SYNCHRONOUS, True, Answer.NO, "*cannot commit, since there is no synchronous standby: 2 of 3*"),
@@ -131,3 +131,23 @@ def test_an_absent_node_does_not_hide_another_gap(changed, start):
     check = CheckResult.of("", "NET-ADDR-013", verdict)
     down = RequirementResult(CATALOGUE.get("NET-ADDR-013"), verdict.outcome, "", (check,))
     assert answer_questions(results(down, *changed), PLAN, blocking=["NET-ADDR-013"])[3].figure.startswith(start)
+
+
+@pytest.mark.parametrize(
+    ("login", "gaps", "text"),
+    [
+        ({}, (), "serves: 3 of 3 members are live"),
+        ({"node": ""}, (), "has a quorum: 3 of 3 members are live; the SQL login failed in us-east-1"),
+        ({"read": False}, (), "has a quorum: 3 of 3 members are live"),
+        ({"written": False}, (), "has a quorum: 3 of 3 members are live"),
+        (None, (), "has a quorum: 3 of 3 members are live"),
+        ({}, (Gap("", "a query", "timed out", shows_fault=True),), "has a quorum: 3 of 3 members are live"),
+    ],
+    ids=["all succeeded", "no login", "no read", "no write", "not tried", "a failed statement"],
+)
+def test_the_database_serves_only_if_sql_was_tried_and_succeeded(login, gaps, text):
+    facts = read_facts(facts_file(RECORDINGS / "aws-calico/facts", "database"), Database)
+    first, *others = facts.gateways
+    gateways = () if login is None else (replace(first, **login), *others)
+    facts = replace(facts, gateways=gateways, gaps=gaps, read_at=None)
+    assert PresentState(DatabaseState(PLAN, facts)).text == f"The database {text}"

@@ -27,7 +27,9 @@ def test_the_summary_leaves_a_row_for_the_last_line_of_pytest(tmp_path, more):
     lines = format_summary(compliance, "r" * 90, "meshproof run prod.yaml --rerun-failed", 120, plain)
     assert count_rows(lines) < ROWS
     others = ["Root cause 2 *", "Other causes *"] if more else []
-    pytest.LineMatcher(lines).fnmatch_lines(["FAILED: 0 of *", "Root cause *", "  next check *", *others, "Report *"])
+    pytest.LineMatcher(lines).fnmatch_lines(
+        ["FAILED: * of * requirements violated*", "Root cause *", "  next check *", *others, "Report *"]
+    )
 
 
 def words(lines):
@@ -65,7 +67,7 @@ def test_a_run_that_fails_without_a_failing_requirement_keeps_the_notes(tmp_path
 
 def test_a_failed_run_says_what_its_outages_did_not_cover(tmp_path):
     compliance = finished_run(tmp_path, {"SEC-TLS-012": "expired"}).compliance
-    survival = compliance.answers[4].model_copy(update={"notes": ("it has a quorum", "west lost", "cache exempt")})
+    survival = compliance.answers[4].model_copy(update={"notes": ("west lost", "cache exempt")})
     update = {"answers": [survival], "outages": ["pods-west"], "database": "It has a quorum"}
     screen = words(format_summary(compliance.model_copy(update=update), "report", "", 120, plain))
     assert f"{survival.figure} (west lost; cache exempt)" in screen
@@ -80,9 +82,7 @@ def test_a_failed_run_shows_the_state_of_the_database(tmp_path, violated, is_sho
         assert ("It has a quorum" in render(FinishedRun(run.folder, compliance))) is is_shown
 
 
-@pytest.mark.parametrize(
-    ("places", "expected"), [("a", []), ("abc", ["b; c"]), ("abcde", ["b; c; and 2 more in the report"])]
-)
+@pytest.mark.parametrize(("places", "expected"), [("a", []), ("abc", ["b; c"]), ("abcde", ["b; c; and 2 more"])])
 def test_three_places_of_a_cause_are_named(tmp_path, places, expected):
     compliance = finished_run(tmp_path, {"NET-POD-002": "a: lost probes"}).compliance
     cause = compliance.root_cause.model_copy(update={"where": tuple(places)})
@@ -145,7 +145,7 @@ def test_the_answers_come_first(tmp_path):
     compliance = finished_run(tmp_path, {"NET-DNS-006": "NXDOMAIN"}).compliance
     pytest.LineMatcher(format_summary(compliance, "report", "", 120, plain)).fnmatch_lines(
         [
-            "Route exchange         yes  All 6 nodes have routes to the pods of both other clusters",
+            "Route exchange         yes  All 6 nodes have routes to remote pods",
             "Cross-cluster DNS      no   A database name does not resolve correctly",
             "FAILED: *",
         ]

@@ -380,7 +380,7 @@ def _with_blocking_cause(finding: Finding, flow: ObservedFlow, predictor: Policy
             cause=_PATH_BROKEN,
             advice=NextCheck(
                 "The policy objects are correct. Check the packet filters and SNAT rules of both nodes, and that "
-                "the policy engine can identify the source (NET-POL-016)."
+                "the policy engine can identify the source."
             ),
         )
     return finding

@@ -166,7 +166,7 @@ DEGRADED = DatabaseCondition("a node is dead", degraded=True, explained=True)
 @pytest.mark.parametrize(
     ("dead", "unavailable", "summary", "next_loss"),
     [
-        ((), 0, "has a quorum: 9 of 9 members are live", "tolerate one more loss"),
+        ((), 0, "serves: 9 of 9 members are live", "tolerate one more loss"),
         (
             (7,),
             0,
@@ -176,7 +176,7 @@ DEGRADED = DatabaseCondition("a node is dead", degraded=True, explained=True)
         (
             (1, 2, 3),
             0,
-            "a quorum in us-east-2 and us-west-1: 6 of 9",
+            "serves in us-east-2 and us-west-1: 6 of 9",
             "us-east-2/cockroachdb-1 or us-west-1/cockroachdb-0 would stop the database",
         ),
         ((1, 4), 3, "no quorum for at least 3 ranges, also of the DB Console", ""),
