@@ -102,16 +102,26 @@ def reboot(machines):
         machine.await_login()
 
 
-def await_restarted_pods(machine):
-    """Wait until each pod of the machine's cluster is Ready, with a container that is younger than the machines."""
+def list_objects(machine, arguments):
+    return json.loads(machine.run(f"kubectl --kubeconfig /etc/kubernetes/admin.conf get {arguments} -o json"))["items"]
+
+
+def await_cluster(machine):
+    """Wait until each pod of the machine's cluster has restarted and is Ready, and the DNS Service leads to its pods.
+
+    Ready pods are not enough: no EndpointSlice changes until the controller manager has acquired its Lease again.
+    """
     booted = machine.run('date --utc --date "$(systemctl show --value -p UserspaceTimestamp)" +%FT%T').strip()
 
     def have_returned():
-        pods = json.loads(machine.run("kubectl --kubeconfig /etc/kubernetes/admin.conf get pods -A -o json"))["items"]
-        statuses = [status for pod in pods for status in pod["status"].get("containerStatuses", ())]
-        return all(
-            status["ready"] and status["state"].get("running", {}).get("startedAt", "") > booted for status in statuses
-        )
+        pods = list_objects(machine, "pods -A")
+        for status in (status for pod in pods for status in pod["status"].get("containerStatuses", ())):
+            if not status["ready"] or status["state"].get("running", {}).get("startedAt", "") <= booted:
+                return False
+        dns_pods = list_objects(machine, "pods -A -l k8s-app=kube-dns")
+        [dns] = list_objects(machine, "endpointslices -A -l k8s-app=kube-dns")
+        backends = {endpoint["addresses"][0] for endpoint in dns["endpoints"] or () if endpoint["conditions"]["ready"]}
+        return backends == {pod["status"].get("podIP") for pod in dns_pods}
 
     assert poll(
         have_returned, within=RESTART_TIMEOUT, wait=2, transient=lambda error: isinstance(error, CalledProcessError)
@@ -129,8 +139,8 @@ def test_up_verify_reboot_and_down(machines):
     assert machines["a2"].run("systemctl is-system-running --wait || systemctl --failed") == "running\n"
 
     reboot(machines.values())
-    await_restarted_pods(machines["a1"])
-    await_restarted_pods(machines["b1"])
+    await_cluster(machines["a1"])
+    await_cluster(machines["b1"])
     assert verify() == met
     machines["a2"].run("nft list table ip pod-masquerade")
     machines["a2"].run("systemctl restart nftables; systemctl start pod-masquerade; nft list table ip pod-masquerade")
