@@ -57,7 +57,7 @@ def format_findings(verdict):
 
 def format_verdict(verdict):
     """Return a heading, which the verdicts of a check share, and an entry of one or more lines."""
-    omitted = ["outcome", "expected", "remedy", "findings", "gaps", "warnings", "paths", "lacks_reference"]
+    omitted = ["outcome", "expected", "remedy", "findings", "gaps", "remarks", "paths", "lacks_reference"]
     for first in verdict.findings[:1]:
         omitted += ["observed"] if verdict.observed.startswith(f"{first.subject}: {first.observed}") else []
         omitted += ["cause"] if verdict.cause == first.cause else []
@@ -66,7 +66,7 @@ def format_verdict(verdict):
         " | ".join(filter(None, (verdict.expected or "skipped", verdict.remedy))),
         " | ".join((verdict.outcome.value, *counts, *format_fields(verdict, without=omitted))),
         *format_findings(verdict),
-        *(f"remark: {warning}" for warning in verdict.warnings),
+        *(f"remark: {remark}" for remark in verdict.remarks),
     ]
     heading, *entry = (" ".join(line.split()) for line in lines)
     return f"# {heading}", "\n  ".join(entry)

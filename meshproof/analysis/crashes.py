@@ -25,7 +25,7 @@ def check_crashes(facts: Crashes, purpose: PodPurpose) -> Verdict:
         measured="no crash during the run",
         violations=[Finding(pod, "no crash", _describe(crash), advice=_READ_LOG) for pod, crash in during_run],
         gaps=gap_findings(facts.gaps),
-        warnings=[f"{pod}: {_describe(crash)}" for pod, crash in crashes if not crash.during_run],
+        remarks=[f"{pod}: {_describe(crash)}" for pod, crash in crashes if not crash.during_run],
     )
 
 

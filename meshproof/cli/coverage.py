@@ -35,7 +35,7 @@ def predict_coverage(fleet: Fleet, *, all_outages: bool = False, policies: Polic
             verdict = None
         verdict = verdict or Verdict(Outcome.MET, "", "")
         selected.append(check.as_selected())
-        results.append(CheckResult.of(check.nodeid, check.requirement, replace(verdict, warnings=conditions)))
+        results.append(CheckResult.of(check.nodeid, check.requirement, replace(verdict, remarks=conditions)))
     return aggregate_results(load_catalogue(), selected, results, lost={}, fleet=fleet, narrowed=False)
 
 

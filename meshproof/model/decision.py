@@ -200,7 +200,7 @@ def decide_verdict(verdict: Verdict, context: Context) -> tuple[Verdict, tuple[W
     if not remaining:
         return replace(verdict, outcome=Outcome.WAIVED, observed="; ".join([verdict.observed, *notes])), tuple(used)
     remaining.sort(key=lambda finding: (finding not in violations, finding.status.is_advisory))
-    return _keeping(replace(verdict, warnings=(*verdict.warnings, *notes)), remaining), tuple(used)
+    return _keeping(replace(verdict, remarks=(*verdict.remarks, *notes)), remaining), tuple(used)
 
 
 def decide_outcome(outcome: Outcome, requirement: Requirement) -> tuple[Decision, ...]:

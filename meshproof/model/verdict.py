@@ -200,7 +200,7 @@ class Verdict:
         examined: the number of objects examined. A verdict with none is never met.
         cause: the likely cause.
         remedy: what would enable the check of a not-tested verdict. The advice for a violation is in its finding.
-        warnings: remarks for the report that do not affect the outcome.
+        remarks: observations for the report that do not affect the outcome.
         layer: the lowest layer among the violations; None if any of them has no layer.
         gaps: the findings of a violated verdict that are missing facts rather than violations.
         opt_in: not tested only because an optional feature is off; see `not_tested`.
@@ -217,7 +217,7 @@ class Verdict:
     examined: int = 0
     cause: str | None = None
     remedy: str | None = None
-    warnings: tuple[str, ...] = field(default=())
+    remarks: tuple[str, ...] = field(default=())
     layer: Layer | None = None
     gaps: tuple[Finding, ...] = ()
     opt_in: bool = False
@@ -255,7 +255,7 @@ def conclude(
     what: str = "objects",
     measured: str = "",
     cause: str | None = None,
-    warnings: Sequence[str] = (),
+    remarks: Sequence[str] = (),
 ) -> Verdict:
     """Build a verdict from a check's findings.
 
@@ -274,7 +274,7 @@ def conclude(
         what: a plural noun phrase for the examined objects ("node pairs").
         measured: the observed values (see `meshproof.model.measurements`), or the one closest to its limit.
         cause: the likely cause; defaults to that of the first violation.
-        warnings: remarks that do not affect the outcome.
+        remarks: observations that do not affect the outcome.
     """
     violated = tuple(sorted(violations, key=lambda finding: bool(finding.advisory)))
     missing = _as_findings(gaps)
@@ -292,7 +292,7 @@ def conclude(
             findings=violated + missing,
             examined=examined,
             cause=cause or first.cause,
-            warnings=tuple(warnings),
+            remarks=tuple(remarks),
             layer=lowest_layer(violated),
             gaps=missing,
         )
@@ -311,7 +311,7 @@ def conclude(
             observed=observed,
             findings=missing,
             examined=examined,
-            warnings=tuple(warnings),
+            remarks=tuple(remarks),
             lacks_reference=lacks_reference,
         )
     observed = f"{examined}/{examined} {what} conform" + (f" ({measured})" if measured else "")
@@ -321,7 +321,7 @@ def conclude(
         observed=observed,
         findings=(),
         examined=examined,
-        warnings=tuple(warnings),
+        remarks=tuple(remarks),
     )
 
 
@@ -337,7 +337,7 @@ def with_findings(verdict: Verdict, violations: Iterable[Finding], gaps: Iterabl
         violations=violations,
         gaps=gaps,
         cause=verdict.cause if has_own_cause else None,
-        warnings=verdict.warnings,
+        remarks=verdict.remarks,
     )
     return replace(concluded, lacks_reference=verdict.lacks_reference)
 
@@ -352,14 +352,14 @@ class Findings:
 
     violations: list[Finding] = field(default_factory=list)
     gaps: list[Finding] = field(default_factory=list)
-    warnings: list[str] = field(default_factory=list)
+    remarks: list[str] = field(default_factory=list)
     examined: int = 0
 
     def add(self, other: "Findings") -> None:
         """Append the result of another step."""
         self.violations += other.violations
         self.gaps += other.gaps
-        self.warnings += other.warnings
+        self.remarks += other.remarks
         self.examined += other.examined
 
 

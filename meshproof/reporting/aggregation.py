@@ -67,7 +67,7 @@ class CheckResult:
     seconds: float
     expected: str = ""
     cause: str = ""
-    warnings: tuple[str, ...] = ()
+    remarks: tuple[str, ...] = ()
     evidence: tuple[EvidenceRecord, ...] = ()
     remedy: str = ""
     subjects: tuple[str, ...] = ()
@@ -102,7 +102,7 @@ class CheckResult:
             seconds=0.0,
             expected=verdict.expected,
             cause=verdict.cause or "",
-            warnings=verdict.warnings,
+            remarks=verdict.remarks,
             remedy=verdict.remedy or "",
             subjects=tuple(dict.fromkeys(subjects)),
             locations=tuple(dict.fromkeys(map(locate, subjects))),
@@ -249,8 +249,8 @@ class RequirementResult:
 
     @property
     def remarks(self) -> tuple[str, ...]:
-        """The distinct warnings of the requirement's checks."""
-        return tuple(dict.fromkeys(warning for check in self.checks for warning in check.warnings))
+        """The distinct remarks of the requirement's checks."""
+        return tuple(dict.fromkeys(remark for check in self.checks for remark in check.remarks))
 
 
 @dataclass(frozen=True)

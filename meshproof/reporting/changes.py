@@ -35,6 +35,6 @@ def with_repetitions(results: Iterable[CheckResult], run: Run) -> list[CheckResu
             remarks += (
                 "the clusters were still changing during the last repetition; run again when they have settled",
             )
-        return replace(result, warnings=result.warnings + remarks, evidence=tuple(map(log.locate, result.evidence)))
+        return replace(result, remarks=result.remarks + remarks, evidence=tuple(map(log.locate, result.evidence)))
 
     return list(map(annotate, results))

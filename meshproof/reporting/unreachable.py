@@ -31,6 +31,6 @@ def _outdated(met: CheckResult, clusters: Sequence[UnreachableCluster]) -> Check
     """Turn a met result inconclusive for the clusters that went away, since it may predate their loss."""
     error = "its cluster became unreachable during the run"
     gaps = [Gap(cluster.region, "the present state", error, reason=GapReason.UNOBSERVED) for cluster in clusters]
-    verdict = conclude(expected=met.expected, examined=met.examined, gaps=gaps, warnings=[*met.warnings, met.reason])
+    verdict = conclude(expected=met.expected, examined=met.examined, gaps=gaps, remarks=[*met.remarks, met.reason])
     result = CheckResult.of(met.nodeid, met.requirement, verdict)
     return replace(result, seconds=met.seconds, evidence=met.evidence, repeat=met.repeat)

@@ -207,7 +207,7 @@ class PodChurn:
         self._gaps.append(Gap.of(region, subject, error))
 
     def remark(self, text: str) -> None:
-        """Add a warning to the verdict."""
+        """Add a remark to the verdict."""
         self._remarks.append(text)
 
     def await_convergence(

@@ -110,7 +110,7 @@ def test_subnets_are_in_vpc_cidr(plan: Plan, networks: CloudNetworks) -> Verdict
         measured=format_groups((vpc.region, subnet) for vpc in networks.networks for subnet in vpc.subnets),
         violations=found.violations,
         gaps=gap_findings(networks.gaps, "networks") + _vpc_gaps(plan, networks),
-        warnings=found.warnings,
+        remarks=found.remarks,
     )
 
 
@@ -143,7 +143,7 @@ def _check_subnets(plan: Plan, vpc: CloudVpc) -> Findings:
             cidrs = format_list(vpc.cidrs)
             found.violations.append(Finding(subject, f"inside {cidrs}", f"outside {cidrs}"))
         elif not covers(plan.node_cidrs + plan.pod_cidrs, subnet):
-            found.warnings.append(f"{vpc.region} has an unplanned subnet: {subnet}")
+            found.remarks.append(f"{vpc.region} has an unplanned subnet: {subnet}")
     return found
 
 
@@ -171,7 +171,7 @@ def test_all_cidrs_are_disjoint(plan: Plan, addressing: Addressing, configuratio
                 plan, (identity.region for identity in configuration.identities), "advertised service CIDRs"
             ),
         ],
-        warnings=overlapping.warnings,
+        remarks=overlapping.remarks,
     )
 
 
@@ -199,7 +199,7 @@ def _check_overlaps(plan: Plan, cidrs: list[_CidrUse], pools: Mapping[_CidrUse, 
         if _may_overlap(plan, outer, inner):
             continue
         if kind == other_kind == "service CIDR" and not plan.services_routed:
-            found.warnings.append(f"the service CIDRs of {region} and {other}: {cidr} and {nested} overlap")
+            found.remarks.append(f"the service CIDRs of {region} and {other}: {cidr} and {nested} overlap")
             continue
         found.violations.append(
             Finding(
@@ -501,7 +501,7 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
         examined=len(inventory.nodes),
         what="nodes",
         measured=format_counts((node.region for node in inventory.nodes if node.ready), "Ready in"),
-        warnings=[
+        remarks=[
             f"not verified ({format_list(reasons)}): {format_list(map(qualify_name, sorted(names)))}"
             for names, reasons in group_by_location(
                 ((exclusion.node.region, exclusion.node.name), exclusion.reason)
@@ -509,7 +509,7 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
                 if not exclusion.problem
             )
         ]
-        + found.warnings
+        + found.remarks
         + list(_changed_counts(plan, inventory)),
         violations=found.violations,
         gaps=[
@@ -559,7 +559,7 @@ def _check_nodes(region: RegionPlan, inventory: Inventory) -> Findings:
     for node, problem in problems.items():
         consequence = f"it {node.needed_because}" if node.needed_because else shortage
         if problem.state is State.REJECTED and not consequence:  # the node works, so it need not prevent outages
-            found.warnings.append(f"not verified: {NodeRef(node.region, node.name)} {describe_node_problem(problem)}")
+            found.remarks.append(f"not verified: {NodeRef(node.region, node.name)} {describe_node_problem(problem)}")
         else:
             found.violations.append(_unprobed("node " + NodeRef(node.region, node.name), problem, consequence))
     return found

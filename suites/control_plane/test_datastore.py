@@ -209,7 +209,7 @@ def test_certificates_verify(plan: Plan, federation: Federation) -> Verdict:
         measured=format_values(f"{c.host} until {c.not_after or 'an unknown date'}" for c in certificates.values()),
         violations=found.violations,
         gaps=found.gaps,
-        warnings=_renewal_remarks(plan, federation.certificates),
+        remarks=_renewal_remarks(plan, federation.certificates),
     )
 
 
@@ -246,7 +246,7 @@ def test_served_certificates_are_current(fleet: Fleet, plan: Plan, federation: F
         measured=format_groups(((certificate.region, certificate.not_after) for certificate in served), "until"),
         violations=_invalid_dates(plan, served),
         gaps=gap_findings(federation.gaps, "certificates"),
-        warnings=_renewal_remarks(plan, served),
+        remarks=_renewal_remarks(plan, served),
     )
 
 

@@ -108,7 +108,7 @@ def test_components_are_healthy(plan: Plan, components: Components, inventory: I
             *missing_region_gaps(plan, observed_regions, "its components"),
             *_unknown_health(installed),
         ],
-        warnings=list(_release_remarks(plan, installed)),
+        remarks=list(_release_remarks(plan, installed)),
     )
 
 
@@ -291,7 +291,7 @@ def test_datapaths_match(plan: Plan, inventory: Inventory, components: Component
             *missing_node_gaps(planned_nodes(plan, inventory), observed, "its datapath settings", components.gaps),
             *unknown,
         ],
-        warnings=[*remarks, *unread_interfaces(components)],
+        remarks=[*remarks, *unread_interfaces(components)],
     )
 
 
@@ -339,7 +339,7 @@ def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Compo
             *gap_findings(inventory.gaps),
             *missing_node_gaps(nodes, examined, "its network interfaces", components.gaps),
         ],
-        warnings=unread_interfaces(components),
+        remarks=unread_interfaces(components),
     )
 
 
@@ -484,7 +484,7 @@ def test_all_sessions_are_established(
             *identity_gaps(plan, configuration),
             *missing_node_gaps(routing.sampled(nodes.values()), observed, "BGP sessions", routing.gaps),
         ],
-        warnings=[
+        remarks=[
             f"{region}: {pluralize(number, 'peering')} without a password (BGPPeer spec.password)"
             for region, number in sorted(unauthenticated.items())
         ],
@@ -578,7 +578,7 @@ def test_agents_reach_all_nodes(plan: Plan, inventory: Inventory, federation: Fe
             *missing_node_gaps(nodes, results, "the agent's view of node health", federation.gaps),
             *probes.gaps,
         ],
-        warnings=[
+        remarks=[
             f"{cluster}: only the nodes' own addresses count, because CiliumClusterwideNetworkPolicy {policy} denies "
             "the probes of health endpoints, from the entity remote-node to reserved:health"
             for cluster, policy in sorted(federation.health_denials)

@@ -293,7 +293,7 @@ def test_global_services_span_clusters(plan: Plan, federation: Federation) -> Ve
         ),
         violations=violations,
         gaps=gaps,
-        warnings=_stale_backend_warnings(federation.services),
+        remarks=_stale_backend_remarks(federation.services),
     )
 
 
@@ -379,7 +379,7 @@ def _unplanned_backends(plan: Plan, views: Sequence[GlobalService]) -> Iterator[
             yield Finding(_service_ref(view), "backends in planned clusters only", observed, unplanned=Unplanned())
 
 
-def _stale_backend_warnings(services: Iterable[GlobalService]) -> list[str]:
+def _stale_backend_remarks(services: Iterable[GlobalService]) -> list[str]:
     without_ttl = sorted({service.region for service in services if service.keeps_stale_backends})
     if not without_ttl:
         return []

@@ -108,7 +108,7 @@ def test_remote_zones_are_forwarded(plan: Plan, dns: Dns) -> Verdict:
         measured=format_groups((region.name, rule.zone) for region, _, rule in planned_forwards(plan, dns)),
         violations=dict.fromkeys(found.violations),
         gaps=found.gaps + _unread_imports(dns),
-        warnings=found.warnings,
+        remarks=found.remarks,
     )
 
 
@@ -173,7 +173,7 @@ def _check_forward_is_planned(plan: Plan, dns: Dns, client: str, rule: ZoneForwa
     owner, name = _owner_and_namespace(plan, dns, client, rule.zone)
     found = Findings()
     if owner is None and _is_only_remote(name, client, namespaces):
-        found.warnings.append(f"{subject} is forwarded too, at {rule.forward.position}; it hides no local name")
+        found.remarks.append(f"{subject} is forwarded too, at {rule.forward.position}; it hides no local name")
     elif owner is None or (owner == client and rule.zone != zone_of(plan, client)):
         found.violations.append(_unplanned_forward(plan, dns, client, rule, name))
     elif owner not in namespaces:
@@ -317,7 +317,7 @@ def test_no_cluster_forwards_its_own_zone(plan: Plan, dns: Dns) -> Verdict:
         ),
         violations=found.violations,
         gaps=_config_gaps(plan, dns, "frontends") + _unread_imports(dns),
-        warnings=found.warnings,
+        remarks=found.remarks,
     )
 
 
@@ -328,13 +328,13 @@ def _check_own_zone(plan: Plan, dns: Dns, region: str, corefiles: Mapping[str, C
     if not match or not match.forward:
         return Findings()
     if match.authority and match.authority.name == "kubernetes":
-        warning = (
+        remark = (
             f"cluster {region}: queries for nonexistent names in its own zone are forwarded to "
             f"{_format_upstreams(match.forward)}, because `fallthrough` "
             f"of the kubernetes plugin ({match.authority.position}) "
             "is not limited to specific zones"
         )
-        return Findings(warnings=[warning])
+        return Findings(remarks=[remark])
     if corefiles[region].unread and match.zone == ".":
         return Findings()
     violation = Finding(
@@ -374,7 +374,7 @@ def test_forwarding_config_is_persistent(plan: Plan, dns: Dns) -> Verdict:
 def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
     """Verify that the Corefile is valid and that the DNS servers are Ready and accept it (NET-DNS-004)."""
     found = _check_corefile_syntax(dns)
-    found.warnings += _overwritten_zones(plan, dns)
+    found.remarks += _overwritten_zones(plan, dns)
     invalid = {region for region, corefile in all_corefiles(dns) if any(problem.fatal for problem in corefile.problems)}
     found.violations += _missing_config_maps(dns)
     found.violations += _clusters_without_servers(plan, dns)
@@ -386,7 +386,7 @@ def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
         measured=format_counts((f"{server.region} {server.version}".strip() for server in dns.servers), "Ready in"),
         violations=found.violations,
         gaps=_config_gaps(plan, dns, "servers") + _unread_imports(dns),
-        warnings=found.warnings,
+        remarks=found.remarks,
     )
 
 
@@ -400,7 +400,7 @@ def _check_corefile_syntax(dns: Dns) -> Findings:
                 cause = "the server cannot load this configuration"
                 found.violations.append(Finding(subject, expected, problem.text, cause=cause))
             else:
-                found.warnings.append(f"cluster {region}: {problem}")
+                found.remarks.append(f"cluster {region}: {problem}")
     return found
 
 
@@ -490,7 +490,7 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
         measured=_describe_upstreams(plan, dns),
         violations=found.violations,
         gaps=[*found.gaps, *_config_gaps(plan, dns, "responses", "frontends", "samples"), *_unread_imports(dns)],
-        warnings=[*found.warnings, *_public_load_balancers(dns)],
+        remarks=[*found.remarks, *_public_load_balancers(dns)],
     )
 
 
@@ -503,8 +503,8 @@ def _check_upstream_samples(plan: Plan, dns: Dns) -> Findings:
     by_zone = grouped((sample.zone, sample) for sample in dns.samples if sample.kind is SampleKind.UPSTREAM)
     found = Findings()
     for zone, samples in by_zone.items():
-        violations, warnings = check_samples(plan, samples)
-        found.warnings += warnings
+        violations, remarks = check_samples(plan, samples)
+        found.remarks += remarks
         unanswered = {qualify_name(sample.source) for sample in samples}
         unanswered -= {qualify_name(sample.source) for sample in samples if sample.failures < sample.trials}
         for finding in violations:
@@ -530,7 +530,7 @@ def _check_upstreams(plan: Plan, dns: Dns, client: str, owner: str, rule: Remote
         found.examined += 1
         path = subject + f" to {_format_target(target)}"
         address = _check_upstream_address(plan, dns, owner, path, rule.forward, target)
-        found.warnings += address.warnings
+        found.remarks += address.remarks
         if address.violations:
             found.violations += (_with_upstream_advice(plan, dns, client, owner, wrong) for wrong in address.violations)
             continue
@@ -546,13 +546,13 @@ def _check_upstreams(plan: Plan, dns: Dns, client: str, owner: str, rule: Remote
 def _check_upstream_address(
     plan: Plan, dns: Dns, owner: str, path: str, forward: Forward, target: tuple[IPv4Address, int]
 ) -> Findings:
-    """Check that an upstream is a current DNS address of `owner`. A DNS pod beside such an address is a warning."""
+    """Check that an upstream is a current DNS address of `owner`. A DNS pod beside such an address is a remark."""
     usable = {(frontend.address, frontend.port) for frontend in _frontends(plan, dns, owner)}
     if not usable or target in usable:
         return Findings()
     pods = {server.address for server in dns.servers if server.region == owner}
     if target[0] in pods and not usable.isdisjoint(forward.targets):
-        return Findings(warnings=[f"{path}: {_describe_wrong_upstream(dns, target)}"])
+        return Findings(remarks=[f"{path}: {_describe_wrong_upstream(dns, target)}"])
     if _may_be_load_balancer(dns, owner, target[0]):
         return Findings()
     expected = f"a DNS address of {owner}: {format_list(map(_format_target, sorted(usable)))}"

@@ -90,7 +90,7 @@ def test_database_names_resolve(plan: Plan, dns: Dns) -> Verdict:
             *_failed_queries(dns, *DATABASE_NAMES, QueryPurpose.IPV6, QueryPurpose.SEARCH),
             *unconfirmed,
         ],
-        warnings=_truncation_warnings(dns),
+        remarks=_truncation_remarks(dns),
         reference_gaps=unlisted if plan.uses_clusterset else (),  # its records list the pods of all regions
     )
 
@@ -269,7 +269,7 @@ def test_short_names_resolve_inside_database_pods(plan: Plan, dns: Dns) -> Verdi
         found.add(_check_fqdn(plan, subject, member))
         known = tuple((name, address) for name, address in member.short_names if are_all_listed or name in addresses)
         found.add(_check_short_names(subject, replace(member, short_names=known), addresses))
-        found.warnings += _ndots_warnings(subject, member)
+        found.remarks += _ndots_remarks(subject, member)
     return conclude(
         expected="database pods have their planned FQDN, and resolve the short names of the join list",
         examined=found.examined,
@@ -277,7 +277,7 @@ def test_short_names_resolve_inside_database_pods(plan: Plan, dns: Dns) -> Verdi
         measured=format_groups(lookup for member in dns.members for lookup in member.short_names),
         violations=found.violations,
         gaps=found.gaps,
-        warnings=found.warnings,
+        remarks=found.remarks,
     )
 
 
@@ -308,7 +308,7 @@ def _check_pod_specs(plan: Plan, dns: Dns) -> Verdict:
         measured=format_groups((f"subdomain {spec.subdomain}", f"dnsPolicy {spec.policy}") for spec in specs.values()),
         violations=violations,
         gaps=_member_gaps(dns),
-        warnings=["only the pods' specs were examined: lookups inside them need the tier secrets"],
+        remarks=["only the pods' specs were examined: lookups inside them need the tier secrets"],
     )
 
 
@@ -352,7 +352,7 @@ def _searched_names(member: DatabasePodDns) -> list[str]:
     return [name for name, _ in member.short_names if ".svc." not in name]
 
 
-def _ndots_warnings(subject: str, member: DatabasePodDns) -> Iterator[str]:
+def _ndots_remarks(subject: str, member: DatabasePodDns) -> Iterator[str]:
     searched = _searched_names(member)
     dots = min((name.count(".") for name in searched), default=0)
     if member.ndots is not None and searched and member.ndots <= dots:
@@ -378,7 +378,7 @@ def test_not_ready_pods_are_published(plan: Plan, dns: Dns) -> Verdict:
             *_missing_headless_services(plan, dns, services),
         ],
         gaps=gap_findings(dns.gaps, "services"),
-        warnings=[
+        remarks=[
             f"Service {service.namespace}/{service.name} of {service.region} is not headless: CoreDNS publishes the "
             "names of its pods, but Kubernetes does not require that of a DNS server"
             for service in services
@@ -441,7 +441,7 @@ def test_nonexistent_names_return_nxdomain(plan: Plan, dns: Dns) -> Verdict:
     slowest = max((response.seconds for response in responses), default=0)
     denials = _check_denials(responses, limit)
     samples = [sample for sample in dns.samples if sample.zone and sample.kind is not SampleKind.UPSTREAM]
-    failing, warnings = check_samples(plan, samples)
+    failing, remarks = check_samples(plan, samples)
     return conclude(
         expected=f"a nonexistent remote name returns NXDOMAIN within {limit.total_seconds():g} s",
         examined=len(responses),
@@ -453,7 +453,7 @@ def test_nonexistent_names_return_nxdomain(plan: Plan, dns: Dns) -> Verdict:
             *_missing_queries(plan, dns, QueryPurpose.ABSENT),
             *denials.gaps,
         ],
-        warnings=warnings + _answered_when_repeated(dns, limit),
+        remarks=remarks + _answered_when_repeated(dns, limit),
     )
 
 
@@ -493,11 +493,11 @@ def _describe_attempts(response: DnsResponse) -> str:
 def test_local_and_external_names_resolve(plan: Plan, dns: Dns) -> Verdict:
     """Verify that local and external names resolve in every cluster (NET-DNS-012)."""
     samples = [sample for sample in dns.samples if not sample.zone and sample.kind is not SampleKind.SERVER_OVER_TCP]
-    violations, warnings = check_samples(plan, samples)
+    violations, remarks = check_samples(plan, samples)
     violations += _servers_without_tcp(dns)
     propagation, untested = _testable_propagation(dns)
     violations += stale_followers(plan, propagation)
-    warnings += untested
+    remarks += untested
     local = list(_local_responses(dns, QueryPurpose.LOCAL, ProbeProtocol.UDP))
     external = list(_local_responses(dns, QueryPurpose.EXTERNAL, ProbeProtocol.UDP))
     violations += _wrong_local_answers(plan, local)
@@ -519,7 +519,7 @@ def test_local_and_external_names_resolve(plan: Plan, dns: Dns) -> Verdict:
             *_missing_queries(plan, dns, QueryPurpose.LOCAL, remote=False),
             *external_gaps,
         ],
-        warnings=warnings if plan.dns.external_name else (*warnings, remark),
+        remarks=remarks if plan.dns.external_name else (*remarks, remark),
     )
 
 
@@ -783,7 +783,7 @@ def _group_deviations(deviations: Iterable[Deviation], what: str) -> list[Findin
     ]
 
 
-def _truncation_warnings(dns: Dns) -> list[str]:
+def _truncation_remarks(dns: Dns) -> list[str]:
     names = sorted(
         {response.name for response in dns.responses if response.truncated and response.protocol is ProbeProtocol.UDP}
     )

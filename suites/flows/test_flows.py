@@ -60,7 +60,7 @@ def _evaluate(plan: Plan, flows: Flows, policies: Policies, state: str) -> Verdi
             if verdict.outcome is Outcome.VIOLATED
         ),
         gaps=gaps,
-        warnings=[f"{_subject(verdict)}: {verdict.outcome.value}: {verdict.observed}" for verdict in verdicts],
+        remarks=[f"{_subject(verdict)}: {verdict.outcome.value}: {verdict.observed}" for verdict in verdicts],
     )
 
 

@@ -43,7 +43,7 @@ def test_sql_endpoints_are_reachable(plan: Plan, database: Database) -> Verdict:
         measured=format_groups(((gateway.endpoint, gateway.node) for gateway in gateways), "node"),
         violations=found.violations,
         gaps=found.gaps,
-        warnings=list(_remotely_served_clients(gateways)),
+        remarks=list(_remotely_served_clients(gateways)),
     )
 
 
@@ -109,7 +109,7 @@ def test_every_region_reads_and_writes(plan: Plan, database: Database) -> Verdic
         measured=format_durations((read.latency for read in reads.values()), "read after"),
         violations=found.violations,
         gaps=found.gaps,
-        warnings=[*_licence_warnings(database), *filter(None, [stand_in_remark(plan)])],
+        remarks=[*_licence_remarks(database), *filter(None, [stand_in_remark(plan)])],
     )
 
 
@@ -161,7 +161,7 @@ def _check_cross_region_read(subject: str, read: CrossRegionRead) -> Findings:
     return found
 
 
-def _licence_warnings(database: Database) -> Iterator[str]:
+def _licence_remarks(database: Database) -> Iterator[str]:
     """Warn before throttling. The grace periods are those of the vendor's licensing FAQ."""
     yield from (f"the cluster announces licence throttling: {notice}" for notice in database.licence_notices)
     if database.licence_expiry == 0:

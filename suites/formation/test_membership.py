@@ -220,7 +220,7 @@ def test_localities_match_regions(plan: Plan, database: Database) -> Verdict:
         measured=format_counts(node.locality for node in nodes),
         violations=violations,
         gaps=gaps,
-        warnings=list(_tier_remarks(nodes)),
+        remarks=list(_tier_remarks(nodes)),
     )
 
 

@@ -86,7 +86,7 @@ def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) ->
         ),
         violations=with_survival_advice(plan, database, found.violations),
         gaps=found.gaps,
-        warnings=[*_exemption_warnings(plan), *_unused_exemptions(plan, database)],
+        remarks=[*_exemption_remarks(plan), *_unused_exemptions(plan, database)],
     )
 
 
@@ -135,7 +135,7 @@ def _check_regions_and_quorum(
     return found
 
 
-def _exemption_warnings(plan: Plan) -> Iterator[str]:
+def _exemption_remarks(plan: Plan) -> Iterator[str]:
     if names := database_of(plan).single_region:
         yield f"{format_list(sorted(names))} need not survive the loss of a region: declared in database.single_region"
 

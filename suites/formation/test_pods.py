@@ -106,9 +106,9 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
     unready = {region: list(_unready_findings(plan, workloads, database, region)) for region in regions}
     endpoints = _check_health_endpoints(workloads, database, unready)
     unhealthy = [*chain.from_iterable(unready.values()), *endpoints.violations]
-    warnings = [*_repeated_health_checks(database), *_closed_endpoints(plan)]
+    remarks = [*_repeated_health_checks(database), *_closed_endpoints(plan)]
     if database_of(plan).engine == COCKROACHDB:
-        warnings += _recovery_remarks(workloads)
+        remarks += _recovery_remarks(workloads)
     statuses = format_groups(((response.path, response.status) for response in database.health), "HTTP")
     return conclude(
         expected=f"all database pods are Ready, {describe_replicas(plan)}, and their health endpoints return 200",
@@ -117,7 +117,7 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
         measured=f"Ready pods: {describe_replicas(plan)}" + (f"; {statuses}" if database.health else ""),
         violations=[*unhealthy, *(replace(finding, advice=_CHECK_STORES) for finding in _ephemeral_stores(workloads))],
         gaps=gap_findings(workloads.gaps, "stateful_sets", "pods") + endpoints.gaps + _health_gaps(plan, database),
-        warnings=warnings,
+        remarks=remarks,
     )
 
 
@@ -347,7 +347,7 @@ def test_pods_run_on_separate_nodes(plan: Plan, workloads: Workloads) -> Verdict
         examined=sum(map(len, pods_by_node.values())),
         what="scheduled database pods",
         measured=format_groups((pod.node, pod.name) for pod in workloads.pods),
-        warnings=list(_anti_affinity_remarks(workloads)),
+        remarks=list(_anti_affinity_remarks(workloads)),
         violations=list(_shared_nodes(plan, workloads, pods_by_node)),
         gaps=gap_findings(workloads.gaps, "pods")
         or database_region_gaps(plan, (pod.region for pod in workloads.pods), "its pods"),
@@ -402,11 +402,11 @@ def test_nodes_have_capacity(plan: Plan, workloads: Workloads) -> Verdict:
     pods = grouped((pod.region, pod) for pod in workloads.pods)
     capacities = grouped((capacity.region, capacity) for capacity in workloads.capacities)
     violations: list[Finding] = []
-    warnings: list[str] = []
+    remarks: list[str] = []
     for region in plan.regions:
         cpu, memory = _largest_requests(plan, pods[region.name])
         if pods[region.name] and not any((cpu, memory)):
-            warnings.append(f"the database pods of {region.name} have no resource requests, so they fit on any node")
+            remarks.append(f"the database pods of {region.name} have no resource requests, so they fit on any node")
         if nodes := capacities[region.name]:
             replicas = database.replicas_in(region.name)
             violations += _capacity_shortfall(region.name, nodes, replicas=replicas, cpu=cpu, memory=memory)
@@ -421,7 +421,7 @@ def test_nodes_have_capacity(plan: Plan, workloads: Workloads) -> Verdict:
         violations=violations,
         gaps=gaps
         or database_region_gaps(plan, (capacity.region for capacity in workloads.capacities), "node capacity"),
-        warnings=warnings,
+        remarks=remarks,
     )
 
 
@@ -482,7 +482,7 @@ def test_disruption_budget_limits_evictions(plan: Plan, workloads: Workloads) ->
         ),
         violations=violations + limits.violations,
         gaps=gaps or database_region_gaps(plan, (pod.region for pod in workloads.pods), "its pods"),
-        warnings=limits.warnings,
+        remarks=limits.remarks,
     )
 
 
@@ -531,14 +531,14 @@ def _check_budget_limits(workloads: Workloads) -> Findings:
             if budget.others:
                 observed += f"; it also selects {format_list(budget.others)}"
             if _exceeds_only_with_non_members(budget, workloads):
-                found.warnings.append(f"{place} {observed}: see DB-FORM-024")
+                found.remarks.append(f"{place} {observed}: see DB-FORM-024")
             else:
                 found.violations.append(Finding(place, "at most 1 disruption allowed", observed))
         elif allowed < 1:
-            found.warnings.append(f"{place} allows no disruption ({_format_limits(budget)}): nodes cannot be drained")
+            found.remarks.append(f"{place} allows no disruption ({_format_limits(budget)}): nodes cannot be drained")
     if len(evicting) > 1:
         regions = format_list(sorted(evicting))
-        found.warnings.append(
+        found.remarks.append(
             f"{regions} may each evict a pod at the same time, and two evictions cost data with three "
             "replicas its quorum, so only one cluster at a time is safe to drain"
         )

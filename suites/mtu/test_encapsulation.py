@@ -108,7 +108,7 @@ def check_encapsulated(plan: Plan, inventory: Inventory, addressing: Addressing,
             *_uncaptured_probes(facts),
             *_uncaptured_directions(plan, facts),
         ],
-        warnings=headers.warnings,
+        remarks=headers.remarks,
     )
 
 
@@ -203,7 +203,7 @@ def _check_outer_headers(plan: Plan, inventory: Inventory, facts: EncapsulationF
     probes = list(_probes_that_need_tunnel(plan, facts.captures))
     return Findings(
         violations=list(_wrong_outer_headers(plan, inventory, facts.tunnels, probes)),
-        warnings=list(_dont_fragment_remarks(plan, inventory, probes)),
+        remarks=list(_dont_fragment_remarks(plan, inventory, probes)),
         examined=sum(1 for capture in facts.captures for packet in capture.packets if packet.marked),
     )
 

@@ -141,7 +141,7 @@ def test_pod_mtu_allows_for_overhead(plan: Plan, mtu: Mtu) -> Verdict:
             *(_path_gap(path, "the pod MTU") for path in pod_paths if path.effective_mtu is None),
             *underlay.unmeasured(),
         ],
-        warnings=[
+        remarks=[
             *underlay.remarks(),
             *_adaptation_remarks(plan, pod_paths),
             *dict.fromkeys(_padding_remarks(plan, pod_paths, underlay)),
@@ -186,7 +186,7 @@ def test_path_mtu_equals_pod_mtu(plan: Plan, mtu: Mtu) -> Verdict:
             *_unprobed_pairs(plan, pod_paths),
             *(_path_gap(path, "a PMTU measurement") for path in unmeasured),
         ],
-        warnings=[
+        remarks=[
             *_fragmentation_remarks(plan, conforming, underlay),
             *_oversized_mss_remarks(compared),
             *underlay.black_holes(),
@@ -314,7 +314,7 @@ def test_encapsulation_is_consistent(
             *_differing_tunnel_settings(plan, inventory, components),
         ],
         gaps=[*gap_findings(fact_gaps), *missing_region_gaps(plan, seen, "its encapsulation")],
-        warnings=unread_interfaces(components),
+        remarks=unread_interfaces(components),
     )
 
 
@@ -737,7 +737,7 @@ def test_large_rows_cross_between_regions(plan: Plan, database: Database) -> Ver
         measured=format_values(f"{read.size} bytes" for read in reads.values()),
         violations=found.violations,
         gaps=found.gaps,
-        warnings=found.warnings,
+        remarks=found.remarks,
     )
 
 
@@ -748,7 +748,7 @@ def _check_large_row(read: CrossRegionRead, controls: Collection[RegionPair]) ->
     if reason := _why_row_is_undecided(read, error, controls):
         return Findings(gaps=[Finding(subject, "an intact large row", reason)])
     if read.seen:
-        return Findings(warnings=[f"{subject}: {read.repetition.describe('intact')}"] if read.repetition else [])
+        return Findings(remarks=[f"{subject}: {read.repetition.describe('intact')}"] if read.repetition else [])
     violation = Finding(
         subject,
         f"an intact row of {format_megabytes(read.size)}",

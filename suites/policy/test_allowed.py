@@ -66,7 +66,7 @@ def test_database_pods_reach_peers_and_dependencies(
     connected = _connected_regions(plan, enforcement)
     if violations := [_with_refuted_answers(plan, finding, connected) for finding in verdict.violations]:
         verdict = replace(verdict, findings=(*violations, *verdict.gaps))
-    return replace(verdict, warnings=(*verdict.warnings, *_ambient_mode_remarks(plan, policies)))
+    return replace(verdict, remarks=(*verdict.remarks, *_ambient_mode_remarks(plan, policies)))
 
 
 def _ports_by_target_role(

@@ -73,8 +73,8 @@ def check_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcem
         ],
         violations=[*open_ports, *excess],
         what="probes of undeclared ports between database pods",
-        warnings=[
-            *_sctp_warnings(enforcement),
+        remarks=[
+            *_sctp_remarks(enforcement),
             *([_NO_LISTENERS] if without_listeners else []),
             *sampling_remarks(scans),
         ],
@@ -132,9 +132,9 @@ def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcemen
             *_ipv6_gaps(plan, enforcement),
         ],
         what=f"{probes} and a scan of {coverage}" if coverage else f"{probes} to selected ports",
-        warnings=[
-            *_node_port_warnings(enforcement),
-            *_spoofing_warnings(enforcement),
+        remarks=[
+            *_node_port_remarks(enforcement),
+            *_spoofing_remarks(enforcement),
             *(["NodePorts and spoofing were not tested over IPv6"] if plan.dual_stack else []),
             *scan_remarks,
         ],
@@ -217,7 +217,7 @@ def _undeclared_flows(plan: Plan, enforcement: Enforcement) -> list[ObservedFlow
     ]
 
 
-def _sctp_warnings(enforcement: Enforcement) -> Iterator[str]:
+def _sctp_remarks(enforcement: Enforcement) -> Iterator[str]:
     if regions := [gap.region for gap in enforcement.gaps_naming("sctp")]:
         yield f"SCTP was not probed on nodes of {format_list(regions)} that lack it: a run loads no kernel module"
 
@@ -228,13 +228,13 @@ def _ipv6_gaps(plan: Plan, enforcement: Enforcement) -> Iterator[Finding]:
         yield Finding("pods of " + RegionRef(region), "probes of every IP family", observed)
 
 
-def _spoofing_warnings(enforcement: Enforcement) -> Iterator[str]:
+def _spoofing_remarks(enforcement: Enforcement) -> Iterator[str]:
     if skipped := enforcement.gaps_naming("spoofing-disabled"):
         detail = format_list((f"{gap.subject}: {gap.error}" for gap in skipped), limit=_MAX_LISTED_GAPS)
         yield f"source address spoofing was not tested: {detail}"
 
 
-def _node_port_warnings(enforcement: Enforcement) -> Iterator[str]:
+def _node_port_remarks(enforcement: Enforcement) -> Iterator[str]:
     for gap in enforcement.gaps_naming(NODE_PROBES_DISABLED):
         yield f"{gap.subject} was not probed: that {gap.error}"
     if unused := unused_test_pods(enforcement):

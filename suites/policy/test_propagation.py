@@ -108,8 +108,8 @@ def test_policy_applies_to_changed_pods(plan: Plan, policies: Policies, enforcem
             *unlabelled.gaps,
             *_unprobed_changes(plan, flows, skip_regions=set(unused)),
         ],
-        warnings=(
-            *_established_warnings(enforcement),
+        remarks=(
+            *_established_remarks(enforcement),
             *(f"not tested in {name}: {why}" for name, why in unused.items()),
         ),
     )
@@ -230,7 +230,7 @@ def _unreachable_finding(group: list[ObservedFlow]) -> Finding:
     return Finding(flow_subject(group[0]), expected, f"did not pass, but {group[0].uncertainty}")
 
 
-def _established_warnings(enforcement: Enforcement) -> Iterator[str]:
+def _established_remarks(enforcement: Enforcement) -> Iterator[str]:
     """Report on established connections. They are not evaluated, since conntrack may keep them open."""
     flows = [flow for flow in observed_flows(enforcement) if flow.trial.mode is ProbeMode.ESTABLISHED]
     for result, text in ((FlowResult.PASSED, "stayed open"), (FlowResult.BLOCKED, "stalled")):

@@ -68,7 +68,7 @@ def test_selectors_are_satisfiable(plan: Plan, policies: Policies) -> Verdict:
             plan, snapshot, (rule for rule in dead if rule.reason in _UNSATISFIABLE), "a selector that can match"
         ),
         gaps=[*gap_findings(policies.gaps, "objects"), *_evaluation_gaps(plan, snapshot, dead)],
-        warnings=[
+        remarks=[
             f"{rule.cluster}: {rule.rule} has no effect: {rule.explanation}"
             for rule in dead
             if rule.reason not in _UNSATISFIABLE | _UNMATCHED | {"invalid"}
@@ -99,7 +99,7 @@ def test_every_selector_matches_something(plan: Plan, policies: Policies) -> Ver
             *_evaluation_gaps(plan, snapshot, dead),
         ],
         reference_gaps=gap_findings(policies.gaps, *inputs) if unmatched else (),
-        warnings=_describe_omitted(policies),
+        remarks=_describe_omitted(policies),
     )
 
 
@@ -285,7 +285,7 @@ def test_selectors_name_their_cluster_and_namespace(plan: Plan, policies: Polici
         measured=format_values((name for peer in peers for name in peer.values(CLUSTER) or ()), "clusters"),
         violations=found.violations,
         gaps=found.gaps + unread,
-        warnings=found.warnings,
+        remarks=found.remarks,
     )
 
 
@@ -339,7 +339,7 @@ def _check_default_cluster(snapshot: PolicySnapshot, peer: _PeerSelector) -> Fin
         observed = f"no cluster label; selects the local cluster only ({default}=true)"
         found.violations.append(Finding(peer.subject, f"a match on {CLUSTER}", observed))
     else:
-        found.warnings.append(f"{peer.subject} needs {default}=false, which is not the default from Cilium 1.19")
+        found.remarks.append(f"{peer.subject} needs {default}=false, which is not the default from Cilium 1.19")
     return found
 
 

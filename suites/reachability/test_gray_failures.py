@@ -109,7 +109,7 @@ def test_loss_within_budget(plan: Plan, loss: PacketLoss, idle: IdleConnections)
     """Verify that no node, link, direction or ECMP path loses significantly more than the budget (NET-POD-015)."""
     budget = plan.budgets.loss
     samples = [sample for sample in loss.samples if sample.delivered and not sample.pair.on_host]
-    violations, warnings = _check_heartbeats(idle.heartbeats)
+    violations, remarks = _check_heartbeats(idle.heartbeats)
     interrupted = _interrupted_links(loss, idle)
     violations += _blocked_source_ports(loss.samples)
     filtered = {_ends(sample.pair) for sample in samples if _blocked_ranges(sample)}
@@ -131,7 +131,7 @@ def test_loss_within_budget(plan: Plan, loss: PacketLoss, idle: IdleConnections)
         measured=f"at {CONFIDENCE:.0%} confidence, {_describe_loss(by_regions)}; {_describe_path_coverage(samples)}",
         violations=violations,
         gaps=gaps,
-        warnings=warnings,
+        remarks=remarks,
     )
 
 
@@ -303,7 +303,7 @@ def _confirmed_blackouts(samples: Sequence[HeartbeatSample]) -> set[NodePair]:
 
 
 def _check_heartbeats(samples: Sequence[HeartbeatSample]) -> tuple[list[Finding], list[str]]:
-    """Return (violations, warnings). A blackout that only one end saw is a warning."""
+    """Return (violations, remarks). A blackout that only one end saw is a remark."""
     answered = {sample.pair: sample for sample in samples if sample.answered}
     confirmed = _confirmed_blackouts(samples)
     violations = [
@@ -317,14 +317,14 @@ def _check_heartbeats(samples: Sequence[HeartbeatSample]) -> tuple[list[Finding]
         )
         for place in localize({pair: (pair in confirmed, 1) for pair in answered}, directed=False)
     ]
-    warnings = [
+    remarks = [
         f"{qualify_name(pair.source)} -> {qualify_name(pair.target)}: {_describe_blackouts(sample)}, seen by one end"
         for pair, sample in answered.items()
         if sample.blackouts and pair not in confirmed
     ]
     if silent := len(samples) - len(answered):
-        warnings.append(f"no heartbeat on {pluralize(silent, 'node pair')}: no ICMP echo was answered")
-    return violations, warnings
+        remarks.append(f"no heartbeat on {pluralize(silent, 'node pair')}: no ICMP echo was answered")
+    return violations, remarks
 
 
 def _describe_blackouts(sample: HeartbeatSample) -> str:
@@ -352,7 +352,7 @@ def test_idle_connections_survive(plan: Plan, idle: IdleConnections) -> Verdict:
         measured=f"idle for {shortest:.0f} s; longer timeouts are not tested without --soak",
         violations=[*_expired_connections(tested, on_host=True), *_expired_connections(tested, on_host=False)],
         gaps=gaps,
-        warnings=_unconnected_nodes(idle, tested),
+        remarks=_unconnected_nodes(idle, tested),
     )
 
 
@@ -409,7 +409,7 @@ def test_conntrack_outlasts_keepalive(plan: Plan, conntrack: Conntrack) -> Verdi
         measured=_describe_tables(conntrack),
         violations=violations,
         gaps=gap_findings(conntrack.gaps),
-        warnings=remarks,
+        remarks=remarks,
     )
 
 
@@ -471,7 +471,7 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
     violations += _loss_between_members(plan, database_ports.between_members)
     delays, unconfirmed_delays = _check_rtts(plan.budgets, exchanges)
     violations += delays
-    service_failures, service_warnings = check_samples(plan, database_ports.samples)
+    service_failures, service_remarks = check_samples(plan, database_ports.samples)
     violations += _failures_only_of_service(service_failures, violations)
     violations += _traffic_limit_annotations(database_ports)
     answered = [exchange.attempts[-1] for exchange in exchanges if not _shortfall(exchange)]
@@ -488,7 +488,7 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
             *_unanswered_ports(exchanges),
             *unconfirmed_delays,
         ],
-        warnings=[*service_warnings, *_pmtu_discovery_remarks(exchanges), *_small_responses(exchanges)],
+        remarks=[*service_remarks, *_pmtu_discovery_remarks(exchanges), *_small_responses(exchanges)],
     )
 
 
@@ -844,7 +844,7 @@ def test_kernel_selects_route_to_database(database_routes: DatabaseRoutes) -> Ve
         f"{len({lookup.address for lookup in lookups})} pods",
         violations=[_overridden_route(node, found, all_ports) for node, found in overridden.items()],
         gaps=gap_findings(database_routes.gaps),
-        warnings=_ignored_lookup_remarks(set(database_routes.lookups).difference(lookups)),
+        remarks=_ignored_lookup_remarks(set(database_routes.lookups).difference(lookups)),
     )
 
 

@@ -85,7 +85,7 @@ def check_each_family(
         findings=(*violations, *gaps),
         gaps=gaps if worse.outcome is Outcome.VIOLATED else (),
         examined=ipv4.examined + ipv6.examined,
-        warnings=tuple(dict.fromkeys((*ipv4.warnings, *ipv6.warnings))),
+        remarks=tuple(dict.fromkeys((*ipv4.remarks, *ipv6.remarks))),
     )
 
 
@@ -115,7 +115,7 @@ def check_between_clusters(plan: Plan, inventory: Inventory, matrix: Reachabilit
         measured=format_durations((rtt for tally in tallies for rtt in tally.probes.rtt), "RTT"),
         violations=view.violations(tallies),
         gaps=dict.fromkeys(gaps),
-        warnings=view.ping_warnings(tallies) + view.retry_warnings() + view.sampling_warnings(),
+        remarks=view.ping_remarks(tallies) + view.retry_remarks() + view.sampling_remarks(),
     )
 
 
@@ -153,7 +153,7 @@ def check_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
             *(finding for tally in tallies for finding in view.sampling_gaps(tally, plan)),
             *_unprobed_clusters(plan, matrix, probed),
         ],
-        warnings=view.ping_warnings(tallies),
+        remarks=view.ping_remarks(tallies),
     )
 
 

@@ -202,7 +202,7 @@ def test_throughput_of_every_node(plan: Plan, performance: PathPerformance) -> V
             *corrupting_places(performance.payloads),
             *_throughput_findings(budgets, performance, slow_places, limits, _harmless_rewrites(fast)),
         ],
-        warnings=list(rewrite_remarks(fast)),
+        remarks=list(rewrite_remarks(fast)),
         gaps=[
             *gap_findings(performance.gaps, "throughput"),
             *_undecided_places(samples, undecided),

@@ -172,7 +172,7 @@ def _check_unrouted_services(plan: Plan, paths: Paths) -> Verdict:
             *_attribution_gaps(local),
             *missing_region_gaps(plan, probed, "a DNS response"),
         ],
-        warnings=_remote_service_warnings(remote),
+        remarks=_remote_service_remarks(remote),
     )
 
 
@@ -221,14 +221,14 @@ def _attribution_gaps(local: Sequence[ServiceProbe]) -> Iterator[Finding]:
         yield Finding("pods of " + RegionRef(region), "an attributable response", reason)
 
 
-def _remote_service_warnings(remote: Sequence[ServiceProbe]) -> list[str]:
-    warnings = {
+def _remote_service_remarks(remote: Sequence[ServiceProbe]) -> list[str]:
+    remarks = {
         f"{probe.source.region} reaches ClusterIP {probe.address} of {probe.target_region}, "
         "although cni.services_routed is false"
         for probe in remote
         if probe.outcome is ProbeOutcome.OPEN and probe.target_region != probe.source.region
     }
-    return sorted(warnings)
+    return sorted(remarks)
 
 
 @requirement("NET-POD-009", skip_if=[_NO_EGRESS])

@@ -115,7 +115,7 @@ def test_clusters_have_reflectors(plan: Plan, inventory: Inventory, configuratio
     found.add(_check_shared_cluster_ids(clusters_by_id, configuration))
     return conclude(
         expected="every cluster has a route reflector with a cluster id that no other cluster of its AS uses",
-        warnings=found.warnings,
+        remarks=found.remarks,
         examined=found.examined,
         what="route reflectors",
         measured=_describe_cluster_ids(ids),
@@ -176,7 +176,7 @@ def _check_shared_cluster_ids(clusters_by_id: Mapping[str, set[str]], configurat
             expected = "distinct route reflector cluster ids"
             found.violations.append(Finding(names, expected, f"share {shared_id}", cause=cause))
         elif len(clusters) > 1:
-            found.warnings.append(
+            found.remarks.append(
                 f"{names} share the cluster id {shared_id}, which is harmless as long as their ASNs differ"
             )
     return found
@@ -242,7 +242,7 @@ def test_ibgp_sessions_are_established(
         examined=len(sessions),
         what=f"iBGP sessions{routing.sample_note}",
         measured=_describe_sessions(plan, inventory, routing, internal=True),
-        warnings=_age_remarks(plan, inventory, routing, internal=True),
+        remarks=_age_remarks(plan, inventory, routing, internal=True),
         violations=[
             *(down_finding(NodeRef(down.region, down.node), down) for down in routing.down),
             *_group_findings(faults, inventory),
@@ -286,7 +286,7 @@ def test_ebgp_sessions_are_established(
         examined=len(peerings),
         what=f"BGP peerings of a {speaker} with a remote cluster{routing.sample_note}",
         measured=_describe_sessions(plan, inventory, routing, internal=False),
-        warnings=_age_remarks(plan, inventory, routing, internal=False),
+        remarks=_age_remarks(plan, inventory, routing, internal=False),
         violations=[
             *_connection_findings(plan, inventory, index, faults),
             *_sessions_with_strangers(plan, inventory, configuration, routing),

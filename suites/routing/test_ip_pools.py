@@ -93,7 +93,7 @@ def test_remote_cidrs_have_disabled_pools(plan: Plan, addressing: Addressing) ->
         measured=_describe_disabled_pools(addressing),
         violations=found.violations,
         gaps=gap_findings(addressing.gaps) + _pool_gaps(plan, addressing),
-        warnings=found.warnings,
+        remarks=found.remarks,
     )
 
 
@@ -195,7 +195,7 @@ def _check_extra_pools(plan: Plan, unplanned: Sequence[AddressPool]) -> Findings
                 Finding(extra, "no node address in an encapsulated pool", "it overlaps a node subnet", cause=cause)
             )
         else:
-            found.warnings.append(
+            found.remarks.append(
                 f"{extra} is not a planned CIDR of a remote cluster; traffic to it is exempt from SNAT"
             )
     return found

@@ -55,7 +55,7 @@ def test_failover_after_pod_loss(plan: Plan, outages: Sequence[Outage]) -> Verdi
     """Verify failover within the RTO when a region loses power or its database pods."""
     relevant = select_outages(outages, PROCESS_FAILURES, regions=1)
     return _check_downtime(
-        plan, relevant, "one region loses power or its database pods", warnings=untested_regions(plan, relevant)
+        plan, relevant, "one region loses power or its database pods", remarks=untested_regions(plan, relevant)
     )
 
 
@@ -76,7 +76,7 @@ def test_failover_from_primary_region(plan: Plan, outages: Sequence[Outage], dat
         return not_tested("", "needs an outage of the primary region", opt_in=True)
     untested = _untested_primaries(primaries, relevant)
     return _check_downtime(
-        plan, relevant, "the primary region is lost", gaps=gaps, violations=violations, warnings=untested
+        plan, relevant, "the primary region is lost", gaps=gaps, violations=violations, remarks=untested
     )
 
 
@@ -120,7 +120,7 @@ def test_clients_fail_over_to_remote_region(plan: Plan, outages: Sequence[Outage
         what="read and write workloads in failed regions",
         summary=f"clients in {format_list(dict.fromkeys(r for outage in relevant for r in outage.regions))} "
         "failed over to other regions",
-        warnings=untested_regions(plan, relevant),
+        remarks=untested_regions(plan, relevant),
     )
 
 
@@ -158,7 +158,7 @@ def _check_downtime(
     *,
     gaps: Sequence[Finding] = (),
     violations: Sequence[Finding] = (),
-    warnings: Sequence[str] = (),
+    remarks: Sequence[str] = (),
 ) -> Verdict:
     """Compare the read and write downtime of every surviving region with the RTO budget."""
     budget = plan.budgets.rto.total_seconds()
@@ -187,7 +187,7 @@ def _check_downtime(
         gaps=found.gaps + user_data.gaps or service.gaps,
         what="read and write workloads in surviving regions",
         summary=summary,
-        warnings=[*warnings, *(coverage_remarks(plan) if complete else ()), *service.warnings, *user_data.warnings],
+        remarks=[*remarks, *(coverage_remarks(plan) if complete else ()), *service.remarks, *user_data.remarks],
     )
 
 
@@ -254,7 +254,7 @@ def test_regions_rejoin_automatically(plan: Plan, outages: Sequence[Outage]) -> 
     """Verify that the database is fully replicated within the rejoin budget after healing."""
     limit = plan.budgets.rejoin.total_seconds()
     relevant = select_outages(outages, (*REGION_LOSS_MODES, OutageMode.SHUTDOWN))
-    found = Findings(warnings=[f"{outage.name}: {edit}" for outage in relevant for edit in outage.edits])
+    found = Findings(remarks=[f"{outage.name}: {edit}" for outage in relevant for edit in outage.edits])
     times: list[float] = []
     for outage in complete_outages(relevant, found.gaps, "operations"):
         read_gaps = gap_findings(outage.gaps, "finals")
@@ -276,7 +276,7 @@ def test_regions_rejoin_automatically(plan: Plan, outages: Sequence[Outage]) -> 
         what="recoveries",
         summary=f"slowest rejoin {max(times, default=0.0):.1f} s (budget "
         f"{limit:g} s) in {pluralize(len(times), 'outage')}",
-        warnings=found.warnings,
+        remarks=found.remarks,
     )
 
 
@@ -307,7 +307,7 @@ def _check_recovered_database(plan: Plan, outage: Outage, recovered: float) -> F
     return Findings(
         violations=[*divergences, *service.violations],
         gaps=[*read_gaps, *recovery_gaps, *service.gaps],
-        warnings=_rejoin_stalls(plan, outage) + service.warnings,
+        remarks=_rejoin_stalls(plan, outage) + service.remarks,
     )
 
 

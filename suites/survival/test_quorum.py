@@ -177,7 +177,7 @@ def test_recovery_from_pod_loss_in_every_region(plan: Plan, outages: Sequence[Ou
         gaps=found.gaps,
         what="regional read and write workloads",
         summary="; ".join([*remarks, "RPO 0"]),
-        warnings=[*remarks, *(coverage_remarks(plan) if all_measurements else ())],
+        remarks=[*remarks, *(coverage_remarks(plan) if all_measurements else ())],
     )
 
 

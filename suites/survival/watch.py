@@ -82,7 +82,7 @@ def _check_service(plan: Plan, result: WatchResult) -> Verdict:
         gaps=_unobserved_gaps(totals) + found.gaps,
         what="service indicators",
         measured=f"total downtime {downtime:.1f} s, budget {limit:g} s; {totals.slowest.compare(totals.usual)}",
-        warnings=[*coverage_remarks(plan), *found.warnings, *remarks],
+        remarks=[*coverage_remarks(plan), *found.remarks, *remarks],
     )
 
 

@@ -53,7 +53,7 @@ def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
         ),
         violations=_insecure_consoles(tls, declared, plain),
         gaps=_console_gaps(plan, tls, handshakes, plain),
-        warnings=list(_console_remarks(tls, handshakes, declared)),
+        remarks=list(_console_remarks(tls, handshakes, declared)),
     )
 
 

@@ -111,7 +111,7 @@ def _check_served_issuers(plan: Plan, tls: Tls) -> Verdict:
             *_unread_pods(tls),
             *_without_node_certificate(plan, tls),
         ],
-        warnings=_left_out(tls),
+        remarks=_left_out(tls),
     )
 
 
@@ -168,7 +168,7 @@ def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls, workloads: Wo
             name for _, _, certificate in _node_certificates(plan, tls) for name in certificate.names
         ),
         violations=[*found.violations, *verified.violations, *rejected_by_go(tls)],
-        warnings=[*_left_out(tls), *found.warnings],
+        remarks=[*_left_out(tls), *found.remarks],
         gaps=gaps + verified.gaps,
     )
 
@@ -232,7 +232,7 @@ def _check_sans(
         command = create_node_command(plan, region, (*missing, *certificate.names))  # its names may be in use
         text = f"Reissue the node certificate of {region}: {command}."
         return Findings(violations=[replace(finding, advice=Fix(FixKind.NODE_CERTIFICATE, text), correction=_REISSUE)])
-    return Findings(warnings=list(_usual_san_remarks(plan, location, region, certificate)))
+    return Findings(remarks=list(_usual_san_remarks(plan, location, region, certificate)))
 
 
 def _usual_san_remarks(plan: Plan, location: str, region: str, certificate: Certificate) -> Iterator[str]:
@@ -270,7 +270,7 @@ def test_node_certificates_are_regional(plan: Plan, tls: Tls) -> Verdict:
         measured=format_groups(
             ((region, certificate.key[:16]) for _, region, certificate in certificates), "public key digest"
         ),
-        warnings=_left_out(tls),
+        remarks=_left_out(tls),
         violations=[
             *_sans_of_other_regions(plan, tls, certificates),
             *_shared_node_keys(certificates),
@@ -567,7 +567,7 @@ def test_certificate_validity(plan: Plan, tls: Tls) -> Verdict:
             *_unread_regions(plan, tls, _regions_with_certificates(tls), "its certificates"),
             *(_unread_pods(tls) if tls.handshakes_only else []),
         ],
-        warnings=[*_renewal_remarks(tls, budget), *_left_out(tls)],
+        remarks=[*_renewal_remarks(tls, budget), *_left_out(tls)],
     )
 
 

@@ -120,7 +120,7 @@ def test_underlay_carries_tunnel_packets(
         measured=format_values((packet.address for packet in received), "received at"),
         violations=found.violations,
         gaps=found.gaps,
-        warnings=list(_dropped_by_receiver(inventory, encapsulation.node_sample, sent)),
+        remarks=list(_dropped_by_receiver(inventory, encapsulation.node_sample, sent)),
     )
 
 

@@ -227,9 +227,9 @@ def test_required_ports_are_unfiltered(
     bgp_outcome = _bgp_outcomes(configuration, routing, underlay, border_nodes)
     results = _port_results(port_plan, underlay, border_nodes, bgp_outcome)
     outcomes = [(connection.label, result[0]) for connection, result in results.items() if result]
-    warnings = port_plan.warnings
+    remarks = port_plan.remarks
     if refused := sum(outcome is ProbeOutcome.REFUSED for _, outcome in outcomes):
-        warnings.append(f"{refused} of the connections were refused: unfiltered port, but no listener")
+        remarks.append(f"{refused} of the connections were refused: unfiltered port, but no listener")
     coverage = (
         coverage_note({(connection.source, connection.target) for connection in results})
         if underlay.node_sample
@@ -248,7 +248,7 @@ def test_required_ports_are_unfiltered(
             *_pair_gaps(_undecided_pairs(results), inventory, "a connection attempt"),
             *(gap_findings(underlay.gaps) if not underlay.port_probes else ()),
         ],
-        warnings=warnings,
+        remarks=remarks,
     )
 
 
@@ -649,7 +649,7 @@ def test_ip_forwarding_is_persistent(plan: Plan, inventory: Inventory, underlay:
         examined=examined,
         what="nodes",
         measured=format_groups((setting.name, setting.value) for setting in underlay.settings),
-        warnings=list(_forwarding_remarks(left_to_cni, inventory)),
+        remarks=list(_forwarding_remarks(left_to_cni, inventory)),
         violations=_wrong_sysctls(violations, inventory),
         gaps=gaps,
     )

@@ -117,10 +117,10 @@ def test_security_groups_allow_required_ports(
         reason = "needs a NodePort: the Service has only load balancers"
         return not_tested(f"security groups allow {traffic}", reason, opt_in=True)
     verdict = _check_ingress(plan, inventory, node_networks, required, traffic, gaps)
-    warnings = [*verdict.warnings, *port_plan.warnings]
+    remarks = [*verdict.remarks, *port_plan.remarks]
     if any(connection.via_load_balancer for connection in port_plan.connections):
-        warnings.append("the nodes' security groups do not cover load balancers")
-    return replace(verdict, warnings=tuple(warnings))
+        remarks.append("the nodes' security groups do not cover load balancers")
+    return replace(verdict, remarks=tuple(remarks))
 
 
 @requirement(

@@ -54,7 +54,7 @@ UNENCAPSULATED = "none"
 class _Findings:
     gaps: list[Finding]
     violations: list[Finding] = field(default_factory=list)
-    warnings: list[str] = field(default_factory=list)
+    remarks: list[str] = field(default_factory=list)
 
     def add(
         self, subject: str, expected: str, problems: Iterable[PathProblem], correction: Correction | None = None
@@ -137,7 +137,7 @@ def test_vpcs_are_connected(plan: Plan, node_networks: CloudNetworks) -> Verdict
         measured=_next_hops(used) if used else "",
         violations=findings.violations,
         gaps=findings.gaps,
-        warnings=list(_peering_remarks(plan, node_networks.peerings)),
+        remarks=list(_peering_remarks(plan, node_networks.peerings)),
     )
 
 
@@ -239,7 +239,7 @@ def test_routes_lead_to_remote_vpcs(plan: Plan, node_networks: CloudNetworks) ->
         examined=len(tables) * (len(plan.regions) - 1),
         what="inter-region routes",
         measured=_next_hops(used),
-        warnings=findings.warnings,
+        remarks=findings.remarks,
         violations=findings.violations,
         gaps=findings.gaps,
     )
@@ -272,7 +272,7 @@ def _add_blackhole_routes(findings: _Findings, plan: Plan, region: RegionPlan, t
             cause = "the route's target was deleted"
             findings.violations.append(Finding(subject, "no blackhole route", describe_route(route), cause=cause))
         else:
-            findings.warnings.append(f"{subject}: {describe_route(route)}, which affects no planned address")
+            findings.remarks.append(f"{subject}: {describe_route(route)}, which affects no planned address")
 
 
 def _is_best_match(table: RouteTable, route: CloudRoute, cidrs: Iterable[IPv4Network]) -> bool:

@@ -240,7 +240,7 @@ def test_ready_node_that_starts_no_probe_pod(connect, state, unprobed, member, f
     assert [violation.layer for violation in verdict.violations if not violation.advisory] == [
         Layer.AVAILABILITY
     ] * failing
-    texts = [*verdict.warnings, *(finding.observed for finding in verdict.findings)]
+    texts = [*verdict.remarks, *(finding.observed for finding in verdict.findings)]
     assert sum(f"{state.value} (Why)" in text for text in texts) == max(1, failing)
     assert (len(inventory.nodes), [pod.name for pod in inventory.pods]) == (6 - unprobed, ["cockroachdb-0"])
 

@@ -48,7 +48,7 @@ def test_managed_control_planes_are_named(count):
     nodes = tuple(replace(node, labels=()) if node.region in regions else node for node in aws().inventory.nodes)
     verdict = JUDGES["NET-UNDR-011"](replace(aws(), inventory=replace(aws().inventory, nodes=nodes)))
     assert verdict.outcome == "met"
-    assert "managed control plane" in str(verdict.warnings)
+    assert "managed control plane" in str(verdict.remarks)
 
 
 def test_closed_nodes_need_no_administrators():

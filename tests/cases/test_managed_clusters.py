@@ -130,7 +130,7 @@ def test_a_count_without_limits_is_no_design(drafted):
     inventory = observe(plan, {"ready": False}).inventory
     verdict = test_planned_nodes_are_ready(plan, inventory)
     assert [finding.advisory for finding in verdict.findings] == [True]
-    assert f"r2 has 3 nodes, and node_count is {drafted}" in verdict.warnings
+    assert f"r2 has 3 nodes, and node_count is {drafted}" in verdict.remarks
     assert expected_instances(plan.regions[1], inventory) <= 3
 
 
@@ -138,7 +138,7 @@ def test_a_count_without_limits_is_no_design(drafted):
 def test_excluded_nodes_are_reported_but_not_judged(label):
     plan, node = plan_for("gke", "max_node_count: 3, exclude_nodes: [pool=gpu]"), {"label": label, "ip": "10.1.200.1"}
     assert unmet(plan, node) == {}
-    assert test_planned_nodes_are_ready(plan, observe(plan, node).inventory).warnings == (
+    assert test_planned_nodes_are_ready(plan, observe(plan, node).inventory).remarks == (
         f"not verified ({label}): r1-3",
     )
     assert unmet(plan, node | {"label": "pool=other"})[13] == "violated"

@@ -18,7 +18,7 @@ def mesh():
 
 
 def result(verdict, remark):
-    return verdict.outcome.value, any(remark in warning for warning in verdict.warnings)
+    return verdict.outcome.value, any(remark in text for text in verdict.remarks)
 
 
 @pytest.mark.parametrize(
@@ -54,7 +54,7 @@ def test_locality_tiers(mesh, first, others, remarks):
     forms = zip(mesh.database.nodes, (first, others, others), strict=True)
     nodes = tuple(replace(node, locality=form.format(node.region)) for node, form in forms)
     verdict = test_membership.test_localities_match_regions(mesh.plan, replace(mesh.database, nodes=nodes))
-    assert (verdict.outcome.value, len(verdict.warnings)) == ("met", remarks)
+    assert (verdict.outcome.value, len(verdict.remarks)) == ("met", remarks)
 
 
 @pytest.mark.parametrize("spreads", [True, False, None])

@@ -120,7 +120,7 @@ def test_healthy_path(mesh, plan, size):
     assert [transfer.sent for transfer in facts.transfers] == [plan.bulk_bytes] * 2
     for check in (test_pod_mtu_allows_for_overhead, test_path_mtu_equals_pod_mtu):
         verdict = check(plan, facts)
-        assert (verdict.outcome, verdict.warnings) == (Outcome.MET, ()), verdict
+        assert (verdict.outcome, verdict.remarks) == (Outcome.MET, ()), verdict
 
 
 @pytest.mark.parametrize("plan", ["geneve", "wireguard"], indirect=True)
@@ -130,7 +130,7 @@ def test_narrow_underlay_fragments_udp_tunnels(mesh, plan):
     assert test_pod_mtu_allows_for_overhead(plan, facts).outcome is Outcome.VIOLATED
     verdict = test_path_mtu_equals_pod_mtu(plan, facts)
     assert verdict.outcome is Outcome.MET, verdict
-    assert "1500 bytes exceed the underlay PMTU of 1400 and are fragmented" in verdict.warnings[0]
+    assert "1500 bytes exceed the underlay PMTU of 1400 and are fragmented" in verdict.remarks[0]
 
 
 def test_error_from_the_senders_node_is_traced_to_the_underlay(mesh):
@@ -165,7 +165,7 @@ def test_probes_are_captured_and_crafted_packets_arrive(mesh, plan, header):
     facts = mesh.observe(observe_encapsulation, plan)
     world = healthy_world(regions=2, nodes=2)
     verdict = check_encapsulated(plan, world.inventory, world.addressing, facts)
-    assert (verdict.outcome, verdict.warnings) == (Outcome.MET, ()), verdict
+    assert (verdict.outcome, verdict.remarks) == (Outcome.MET, ()), verdict
     assert {(packet.protocol, packet.port, packet.vni) for capture in facts.captures for packet in capture.packets} == {
         header
     }

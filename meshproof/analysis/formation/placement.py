@@ -212,7 +212,7 @@ def check_zone_goals(plan: Plan, database: Database) -> Verdict:
         measured=format_groups(((goal.database, goal.goal) for goal in database.goals), "goal"),
         violations=with_survival_advice(plan, located, found.violations),
         gaps=found.gaps,
-        warnings=found.warnings,
+        remarks=found.remarks,
     )
 
 
@@ -232,11 +232,9 @@ def _check_goal(
         observed = 'its goal is "zone", so nothing keeps a quorum of its voters outside its primary region'
         found.violations.append(Finding(subject, "a goal that covers the loss of any region", observed))
     elif lost:
-        found.warnings.append(f"{subject} cannot survive the loss of a region: {impact} ({lost[0].why})")
+        found.remarks.append(f"{subject} cannot survive the loss of a region: {impact} ({lost[0].why})")
     elif goal.goal is None and _own_units(database, goal.database):
-        found.warnings.append(
-            f"{subject} has no survival goal that covers a region; that depends on its current voters"
-        )
+        found.remarks.append(f"{subject} has no survival goal that covers a region; that depends on its current voters")
     return found
 
 

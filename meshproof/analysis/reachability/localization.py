@@ -129,18 +129,18 @@ def _places(pair: NodePair, *, directed: bool) -> Iterator[str]:
 
 
 def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Finding], list[str]]:
-    """Return (violations, warnings). A target is named if it fails for all its clients, and otherwise the client.
+    """Return (violations, remarks). A target is named if it fails for all its clients, and otherwise the client.
 
     The positive control is a response to the same kind of request in the same region, from any node or replica.
     """
     limit = 2 * plan.budgets.loss  # a request and its response
     groups = grouped(((sample.source[0], sample.kind, sample.zone), sample) for sample in samples)
     violations: list[Finding] = []
-    warnings: list[str] = []
+    remarks: list[str] = []
     broken_servers: set[str] = set()
     for (region, kind, _), group in sorted(groups.items(), key=lambda pair: pair[0][1] is not SampleKind.SERVER):
         if all(sample.failures - sample.delayed == sample.trials for sample in group):
-            warnings.append(f"{region}: no positive control, so the nodes were not compared: {_describe(group[0])}")
+            remarks.append(f"{region}: no positive control, so the nodes were not compared: {_describe(group[0])}")
             continue
         failing = [
             sample
@@ -149,7 +149,7 @@ def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Fi
             and all(failures for failures, _ in sample.rounds)
             and binomial_tail(sample.failures, sample.trials, limit) < SIGNIFICANCE
         ]
-        warnings += (
+        remarks += (
             f"{qualify_name(sample.source)}: {_describe(sample)}"
             for sample in group
             if sample.failures and sample not in failing
@@ -172,7 +172,7 @@ def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Fi
                     violations.append(
                         Finding(qualify_name(sample.source), expected, _describe(sample), cause=cause, advice=advice)
                     )
-    return violations, warnings
+    return violations, remarks
 
 
 def regions_with_faulty_server(plan: Plan, samples: Iterable[ServiceSample]) -> set[str]:

@@ -158,7 +158,7 @@ class MatrixView:
         """Return one violation per group of pods that fail to reach the same targets over the same protocols.
 
         Unless all protocols fail, the subject names them, so that a waiver can cover one protocol. A filtered ping
-        is left to `ping_warnings`.
+        is left to `ping_remarks`.
         """
         failures = grouped(((probe.source, probe.target), probe) for tally in tallies for probe in tally.failed)
         for pair in _only_ping_fails(tallies):
@@ -193,8 +193,8 @@ class MatrixView:
             )
         return findings + _overflow(len(groups), "groups of pod pairs")
 
-    def ping_warnings(self, tallies: Sequence[Tally]) -> list[str]:
-        """Return a warning for the pods that reach each other over TCP and UDP, but not with ICMP echo."""
+    def ping_remarks(self, tallies: Sequence[Tally]) -> list[str]:
+        """Return a remark for the pods that reach each other over TCP and UDP, but not with ICMP echo."""
         if not (pairs := _only_ping_fails(tallies)):
             return []
         sources, targets = (self.describe(sorted(set(ends))) for ends in zip(*pairs, strict=True))
@@ -263,8 +263,8 @@ class MatrixView:
             return coverage_note({(nodes[source], nodes[target]) for source, target in probed})
         return f" (sampled: all node pairs, {format_share(len(probed), pods * (pods - 1))} of pod pairs)"
 
-    def sampling_warnings(self) -> list[str]:
-        """Return a warning about sampling, which only a met verdict would otherwise mention."""
+    def sampling_remarks(self) -> list[str]:
+        """Return a remark about sampling, which only a met verdict would otherwise mention."""
         if not self._matrix.sampling:
             return []
         return [f"not every pod pair was probed{self.sample_note}: a fault of a single pair may go undetected"]
@@ -289,7 +289,7 @@ class MatrixView:
             for source, targets in missing.items()
         ]
 
-    def retry_warnings(self) -> list[str]:
+    def retry_remarks(self) -> list[str]:
         """Return a remark for each agent that did not start at the first attempt."""
         endpoints = self._matrix.endpoints
         return [

@@ -66,7 +66,7 @@ class Sample:
 
 @dataclass(frozen=True)
 class ConvergenceHistory:
-    """The changes and samples of one check. `remarks` become warnings of the verdict."""
+    """The changes and samples of one check. `remarks` are copied to the verdict."""
 
     changes: tuple[ExpectedChange, ...]
     samples: tuple[Sample, ...]
@@ -171,7 +171,7 @@ def check_convergence(expected: str, history: ConvergenceHistory) -> Verdict:
         what="sample series",
         violations=violations,
         gaps=gaps,
-        warnings=history.remarks,
+        remarks=history.remarks,
     )
 
 

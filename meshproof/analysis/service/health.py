@@ -158,7 +158,7 @@ def check_links(plan: Plan, database: Database) -> Verdict:
         ),
         violations=violations or list(failing_heartbeats(database)),
         gaps=[*gap_findings(database.gaps, "links", "nodes"), *missing],
-        warnings=[f"not counted as broken: {pluralize(unused, 'connection')} that no node has needed"] * bool(unused),
+        remarks=[f"not counted as broken: {pluralize(unused, 'connection')} that no node has needed"] * bool(unused),
     )
 
 

@@ -83,7 +83,7 @@ def check_service(
         elif (
             indicator.seconds > NEGLIGIBLE_S and indicator.kind is not Kind.AVAILABILITY
         ):  # the verdicts state the downtime
-            found.warnings.append(f"{subject}: {indicator.describe()}")
+            found.remarks.append(f"{subject}: {indicator.describe()}")
     return found
 
 

@@ -98,7 +98,7 @@ class UserDataFindings:
 
     violations: list[Finding] = field(default_factory=list)
     gaps: list[Finding] = field(default_factory=list)
-    warnings: list[str] = field(default_factory=list)
+    remarks: list[str] = field(default_factory=list)
     canaries: dict[str, float] = field(default_factory=dict)
 
 
@@ -138,12 +138,12 @@ def check_user_data(plan: Plan, outages: Iterable[Outage]) -> UserDataFindings:
 
 
 def _check_accepted_loss(outage: Outage, impact: Impact, found: UserDataFindings) -> None:
-    """Add a gap or a warning for an accepted loss of quorum. Only `database.single_region` exempts data."""
+    """Add a gap or a remark for an accepted loss of quorum. Only `database.single_region` exempts data."""
     observed = f"accepted, and not evaluated: {describe_impact(impact)}"
     if impact.unknown or impact.databases != impact.exempt:
         found.gaps.append(Finding(outage.about(), "all data outside database.single_region to keep quorum", observed))
     elif impact.lost:
-        found.warnings.append(f"{outage.name}: {observed}")
+        found.remarks.append(f"{outage.name}: {observed}")
 
 
 def _partly_exempt_canaries(database: DatabasePlan, impact: Impact) -> set[str]:

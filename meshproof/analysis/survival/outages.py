@@ -71,14 +71,14 @@ def conclude_outages(
     gaps: Iterable[Finding] = (),
     what: str,
     summary: str = "",
-    warnings: Sequence[str] = (),
+    remarks: Sequence[str] = (),
 ) -> Verdict:
     """Call `conclude`, report `summary` if the verdict is met, and append the database version and client errors."""
     missing = list(gaps)
     if not outages:
         missing.append(Finding("outage", "an outage that tests this requirement", "none was run"))
     verdict = conclude(
-        expected=expected, examined=examined, violations=violations, gaps=missing, what=what, warnings=warnings
+        expected=expected, examined=examined, violations=violations, gaps=missing, what=what, remarks=remarks
     )
     if not outages:
         return verdict

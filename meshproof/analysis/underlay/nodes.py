@@ -191,7 +191,7 @@ class PortPlan:
         ]
 
     @property
-    def warnings(self) -> list[str]:
+    def remarks(self) -> list[str]:
         """A remark if some API servers have no address to probe."""
         return [f"{format_list(self.managed_regions)}: {MANAGED}"] if self.managed_regions else []
 

@@ -152,5 +152,5 @@ def test_edge(name, requirement, edits, expected):
         for check in checks_on(*vars(world))
         if check.requirement == requirement and lacking.isdisjoint(check.marks.get("needs", ()))
     ]
-    details = [(verdict.observed, *verdict.warnings) for verdict in verdicts]
+    details = [(verdict.observed, *verdict.remarks) for verdict in verdicts]
     assert max(map(result, verdicts), key=BEST_TO_WORST.index) == expected, details

@@ -126,7 +126,7 @@ def remarks(case, text):
     """Whether a remark of DB-FORM-004 contains the text."""
     plan, mesh, clusters = fake_mesh(case)
     verdict = check_pods(plan, observe_database_workloads(mesh, None), self_report(clusters))
-    return "present" if any(text in warning for warning in verdict.warnings) else "absent", "; ".join(verdict.warnings)
+    return "present" if any(text in remark for remark in verdict.remarks) else "absent", "; ".join(verdict.remarks)
 
 
 def self_report(clusters):

@@ -134,7 +134,7 @@ def test_undeclared_flows_name_rule_and_witness():
     policies = facts(policy("policy-with-holes.json"))
     port, namespace, address = verdicts = [judge(PLAN, policies, probed()) for judge in DENY_JUDGES]
     no_scan = ("no port scan was made: ports that were not probed are judged by the policy objects",)
-    assert [(verdict.outcome, len(verdict.findings), verdict.warnings) for verdict in verdicts] == [
+    assert [(verdict.outcome, len(verdict.findings), verdict.remarks) for verdict in verdicts] == [
         (Outcome.VIOLATED, findings, remarks) for findings, remarks in ((6, ()), (3, no_scan), (3, ()))
     ]
     assert "isolation/ingress/0 allows undeclared TCP 41234: witness: pod us-east-1/cockroachdb-1" in port.observed

@@ -30,4 +30,4 @@ def test_remarks(recording, version, encapsulation, remarks):
         vary(mesh.plan, encapsulation=encapsulation), replace(mesh.components, components=components), mesh.inventory
     )
     assert verdict.outcome is Outcome.MET
-    assert all(text in warning for text, warning in zip(remarks, verdict.warnings, strict=True))
+    assert all(text in remark for text, remark in zip(remarks, verdict.remarks, strict=True))

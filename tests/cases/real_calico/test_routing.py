@@ -250,7 +250,7 @@ def test_a_shared_cluster_id_drops_routes_only_within_one_as():
     world = mesh(regions=tuple(replace(region, cluster_id=None) for region in PLAN.regions))
     world = world.edit("configuration", "node_overrides", setting(reflector_cluster_id="224.0.0.1"))
     assert outcome("NET-ROUTE-003", world) is MET
-    assert "224.0.0.1" in JUDGES["NET-ROUTE-003"](world).warnings[0]
+    assert "224.0.0.1" in JUDGES["NET-ROUTE-003"](world).remarks[0]
     assert "drops" in JUDGES["NET-ROUTE-003"](world.edit("configuration", "identities", setting(as_number=64512))).cause
 
 

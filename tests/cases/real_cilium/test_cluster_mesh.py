@@ -205,7 +205,7 @@ def test_policy_of_health_endpoints_is_named_and_excuses_no_node(mesh, cilium_co
     ]
     assert policies.denying == {WEST: ["deny"]}
     facts = replace(mesh.federation, health_denials=((WEST, "deny"),))
-    assert "Policy deny" in check_health(mesh.plan, mesh.inventory, facts).warnings[0]
+    assert "Policy deny" in check_health(mesh.plan, mesh.inventory, facts).remarks[0]
 
 
 @pytest.mark.parametrize(("cancelled", "verdict"), [(False, "violated"), (True, "inconclusive")])

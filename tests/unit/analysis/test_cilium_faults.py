@@ -621,7 +621,7 @@ def test_minor_version_skew_warns():
     world = components(lambda c: replace(c, version="1.17.1"), region=NORTH)(PERFECT)
     verdict = verdicts(world)["MESH-CP-014"]
     assert verdict.outcome is Outcome.MET
-    assert any("1.17.1 in northeurope" in warning for warning in verdict.warnings)
+    assert any("1.17.1 in northeurope" in remark for remark in verdict.remarks)
 
 
 def test_not_tested_without_global_services():
@@ -632,7 +632,7 @@ def test_missing_cache_ttl_warns():
     world = PERFECT.edit("federation", "services", lambda s: replace(s, keeps_stale_backends=True), where(region=EAST))
     verdict = verdicts(world)["MESH-CP-018"]
     assert verdict.outcome is Outcome.MET
-    assert any("clustermesh-cache-ttl is not set in eastus" in warning for warning in verdict.warnings)
+    assert any("clustermesh-cache-ttl is not set in eastus" in remark for remark in verdict.remarks)
 
 
 def test_orphaned_backends_are_violated():

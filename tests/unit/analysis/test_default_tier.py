@@ -158,7 +158,7 @@ def test_a_verdict_from_the_configuration_says_so():
         path_mtu.test_encapsulation_is_consistent(**inputs, addressing=world.addressing),
     ):
         assert verdict.outcome is Outcome.MET
-        assert verdict.warnings[-1].startswith("only the configuration was examined")
+        assert verdict.remarks[-1].startswith("only the configuration was examined")
 
 
 def test_without_agents_every_cluster_must_serve_the_global_service():

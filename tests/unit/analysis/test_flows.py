@@ -332,7 +332,7 @@ def test_checks_name_every_flow_and_one_can_be_waived(network):
     facts = network.observe(DeclaredFlow("good", "web", "api", 443), DeclaredFlow("bad", EAST, "203.0.113.7", 443))
     verdict = checks.test_open_flows_connect(*facts)
     assert [finding.subject for finding in verdict.findings] == [f"bad from {EAST}"]
-    assert [remark.split(": ")[:2] for remark in verdict.warnings] == [
+    assert [remark.split(": ")[:2] for remark in verdict.remarks] == [
         *([f"good from {region}", "met"] for region in network.regions),
         [f"bad from {EAST}", "violated"],
     ]

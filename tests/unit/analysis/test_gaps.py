@@ -188,11 +188,11 @@ def test_failed_control_without_loss_is_conclusive():
     assert inconclusive(world) == set()
 
 
-def test_agent_retry_is_only_a_warning():
+def test_agent_retry_is_only_a_remark():
     world = HEALTHY.edit("reachability", "agents", lambda a: replace(a, retries=2), lambda a: a.endpoint == 0)
     verdict = verdicts(world)["NET-POD-002"]
     assert verdict.outcome is Outcome.MET
-    assert [warning.endswith("was retried 2 times") for warning in verdict.warnings] == [True]
+    assert [remark.endswith("was retried 2 times") for remark in verdict.remarks] == [True]
 
 
 def test_missing_agent_result_is_inconclusive():

@@ -90,7 +90,7 @@ def test_detects_any_single_failed_pod_probe(index):
     results = verdicts(world).values()
     is_ping = lost.protocol is ProbeProtocol.ICMP
     assert any(verdict.outcome is Outcome.VIOLATED for verdict in results) is not is_ping
-    assert any("only ping" in remark for verdict in results for remark in verdict.warnings) is is_ping
+    assert any("only ping" in remark for verdict in results for remark in verdict.remarks) is is_ping
 
 
 @settings(ANY_FACTS, max_examples=12)
@@ -139,7 +139,7 @@ def test_region_without_a_vpc_does_not_pass():
     assert verdicts(world)["NET-ADDR-002"].outcome is Outcome.INCONCLUSIVE
 
 
-def test_unrouted_service_cidrs_may_overlap_with_warning():
+def test_unrouted_service_cidrs_may_overlap_with_remark():
     plan = vary(
         HEALTHY.plan,
         services_routed=False,
@@ -150,7 +150,7 @@ def test_unrouted_service_cidrs_may_overlap_with_warning():
     )
     results = verdicts(world)
     assert results["NET-ADDR-005"].outcome is Outcome.MET
-    assert any("172.20.0.0/16 overlap" in warning for warning in results["NET-ADDR-005"].warnings)
+    assert any("172.20.0.0/16 overlap" in remark for remark in results["NET-ADDR-005"].remarks)
     assert results["NET-ADDR-005"].outcome is Outcome.MET
 
 
@@ -167,7 +167,7 @@ def test_requires_two_route_reflectors():
     )
     doubled = verdicts(replace(HEALTHY, plan=plan))["NET-ROUTE-004"]
     assert doubled.outcome is Outcome.MET
-    assert not doubled.warnings
+    assert not doubled.remarks
 
 
 def test_missing_named_reflector_is_violation():

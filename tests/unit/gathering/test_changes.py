@@ -505,4 +505,4 @@ def test_crash_is_a_finding_and_no_excuse(tracker, item, purpose, states, violat
     for before, after in pairwise(history):
         tracker.update(PODS, before, after, START)
     verdict = check_crashes(Crashes(tuple(follow_pods(history, PLAN, REGION, START))), purpose)
-    assert (len(verdict.violations), len(verdict.warnings), len(tracker.changes)) == (violations, remarks, changes)
+    assert (len(verdict.violations), len(verdict.remarks), len(tracker.changes)) == (violations, remarks, changes)

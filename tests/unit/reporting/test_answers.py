@@ -220,7 +220,7 @@ def test_the_title_has_the_declared_ports(ports, title):
 
 def test_doctor_does_not_promise_what_depends_on_the_run():
     conditional = row("NET-POD-002", Outcome.MET)
-    conditional = replace(conditional, checks=(replace(conditional.checks[0], warnings=("tested if it rains",)),))
+    conditional = replace(conditional, checks=(replace(conditional.checks[0], remarks=("tested if it rains",)),))
     found = predict_answers(results(conditional), PLAN)[1]
     assert (found.answer, found.step) == (Answer.PARTLY, "tested if it rains")
 

@@ -156,7 +156,7 @@ def test_recorded_gap_is_inconclusive(churn):
     churn.remark("the block was kept")
     verdict = check_convergence("converges", churn.history)
     assert verdict.outcome is Outcome.INCONCLUSIVE
-    assert verdict.warnings == ("the block was kept",)
+    assert verdict.remarks == ("the block was kept",)
 
 
 def test_poll_returns_last_result_on_timeout():

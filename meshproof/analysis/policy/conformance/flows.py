@@ -152,7 +152,7 @@ def check_denied(
     gaps: Iterable[Finding],
     what: str,
     violations: Iterable[Finding] = (),
-    warnings: Iterable[str] = (),
+    remarks: Iterable[str] = (),
 ) -> Verdict:
     """Verify that all `flows` were denied while their positive controls passed.
 
@@ -185,7 +185,7 @@ def check_denied(
             *(inconclusive_finding(group) for group in group_by_peers(inconclusive).values()),
             *_coverage_gaps(predictor.plan, enforcement, flows, key, required),
         ],
-        warnings=tuple(warnings),
+        remarks=tuple(remarks),
     )
     return _with_next_step(verdict)
 

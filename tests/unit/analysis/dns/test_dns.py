@@ -102,7 +102,7 @@ def test_k3s_config_map_is_not_persistent(lab, plan, dns):
     ]
     servers = test_config.test_servers_accept_corefile(plan, managed)
     assert servers.outcome is MET
-    assert "k3s overwrites its ConfigMap" in servers.warnings[0]
+    assert "k3s overwrites its ConfigMap" in servers.remarks[0]
 
 
 def test_custom_config_map_is_persistent(lab, plan, dns):
@@ -111,7 +111,7 @@ def test_custom_config_map_is_persistent(lab, plan, dns):
     files = (("coredns/Corefile", text[:at] + "import custom/*.server\n"), ("coredns-custom/a.server", text[at:]))
     managed = change(dns, "configurations", lambda config: config.region == region, reconciler="k3s", files=files)
     assert test_config.test_forwarding_config_is_persistent(plan, managed).outcome is MET
-    assert not test_config.test_servers_accept_corefile(plan, managed).warnings
+    assert not test_config.test_servers_accept_corefile(plan, managed).remarks
 
 
 def test_unplanned_zone(lab, plan, dns):
@@ -143,7 +143,7 @@ def test_unrestricted_fallthrough_warns(lab, plan, dns):
     )
     verdict = test_config.test_no_cluster_forwards_its_own_zone(plan, fallthrough)
     assert verdict.outcome is MET
-    assert "are forwarded to /etc/resolv.conf" in verdict.warnings[0]
+    assert "are forwarded to /etc/resolv.conf" in verdict.remarks[0]
 
 
 def test_loop_between_clusters(lab, plan, dns):
@@ -188,7 +188,7 @@ def test_further_zone_is_a_remark_unless_it_hides_local_names(lab, plan, dns, al
     holders = (a, c) if also_local else (c,)
     namespaces = tuple((region, (*names, "shop") if region in holders else names) for region, names in dns.namespaces)
     verdict = test_config.test_remote_zones_are_forwarded(plan, replace(wider, namespaces=namespaces))
-    assert (verdict.outcome, bool(verdict.warnings)) == (outcome, not also_local)
+    assert (verdict.outcome, bool(verdict.remarks)) == (outcome, not also_local)
 
 
 def test_missing_namespace(lab, plan, dns):
@@ -225,7 +225,7 @@ def test_dns_pod_as_upstream(lab, plan, dns, with_service, outcome):
     answers = (replace(response, server=pod, port=53) for response in dns.responses if response.direct)
     verdict = test_config.test_upstreams_respond(plan, replace(dns, responses=(*dns.responses, *answers)))
     assert verdict.outcome is outcome
-    assert "changes when the pod is replaced" in " ".join([verdict.observed, *verdict.warnings])
+    assert "changes when the pod is replaced" in " ".join([verdict.observed, *verdict.remarks])
 
 
 def test_a_reverted_config_map_is_found_without_disruption():
@@ -520,7 +520,7 @@ def test_low_ndots_warns(lab, plan, dns):
         plan, change(dns, "members", lambda _: True, ndots=2)
     )
     assert verdict.outcome is MET
-    assert "ndots:2" in verdict.warnings[0]
+    assert "ndots:2" in verdict.remarks[0]
 
 
 def test_pods_must_be_published_before_they_are_ready(lab, plan, dns):
@@ -536,7 +536,7 @@ def test_a_cluster_ip_on_the_governing_service_is_a_remark(plan, dns):
     )
     verdict = test_resolution.test_not_ready_pods_are_published(plan, dns)
     assert (verdict.outcome, test_resolution.test_database_names_resolve(plan, dns).outcome) == (MET, MET)
-    assert "is not headless" in verdict.warnings[0]
+    assert "is not headless" in verdict.remarks[0]
 
 
 def test_unready_pod_must_resolve(lab, plan, dns):
@@ -570,7 +570,7 @@ def test_repeated_query_reports_both_attempts(plan, dns, seconds, control_failur
     repeated = change(dns, "responses", lambda response: response.purpose is QueryPurpose.ABSENT, **values)
     verdict = test_resolution.test_nonexistent_names_return_nxdomain(plan, repeated)
     assert verdict.outcome is outcome
-    assert "first attempt: no response" in (verdict.warnings[0] if outcome is MET else verdict.observed)
+    assert "first attempt: no response" in (verdict.remarks[0] if outcome is MET else verdict.observed)
 
 
 @pytest.mark.parametrize("purpose", [QueryPurpose.LOCAL, QueryPurpose.EXTERNAL])
@@ -582,7 +582,7 @@ def test_local_or_external_name_fails(lab, plan, dns, purpose):
 def test_unset_external_name_warns(plan, dns):
     verdict = test_resolution.test_local_and_external_names_resolve(replace(plan, dns=DnsPlan(external_name=None)), dns)
     assert verdict.outcome is MET
-    assert "dns.external_name" in verdict.warnings[0]
+    assert "dns.external_name" in verdict.remarks[0]
 
 
 def test_tcp_timeout_reports_udp_only_service(plan):

@@ -332,7 +332,7 @@ def test_repeated_large_row_reports_both_attempts(plan, database, seen, control_
     rows = (replace(database.large_rows[0], seen=seen, repetition=repetition), *database.large_rows[1:])
     verdict = test_large_rows_cross_between_regions(plan, replace(database, large_rows=rows))
     assert verdict.outcome is outcome
-    assert "first attempt: timed out" in (verdict.warnings[0] if seen else verdict.observed)
+    assert "first attempt: timed out" in (verdict.remarks[0] if seen else verdict.observed)
 
 
 def test_missing_large_rows_are_inconclusive(plan, database):

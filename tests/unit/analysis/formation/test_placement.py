@@ -268,7 +268,7 @@ def goals(database, **changes):
 
 
 def test_remark_on_an_exempt_database_names_the_critical_region(plan, database):
-    [remark] = check_zone_goals(exempting(plan, "shop"), with_shop(database)).warnings
+    [remark] = check_zone_goals(exempting(plan, "shop"), with_shop(database)).remarks
     assert remark.startswith(f"database shop cannot survive the loss of a region: its availability depends on {A}")
 
 
@@ -335,7 +335,7 @@ def test_placement_decides_without_goal(plan, database, voters, outcome):
     without = replace(without, placement=(unit(*voters),))
     verdict = check_zone_goals(plan, without)
     assert verdict.outcome is outcome
-    assert outcome is VIOLATED or "has no survival goal" in verdict.warnings[0]
+    assert outcome is VIOLATED or "has no survival goal" in verdict.remarks[0]
 
 
 @pytest.mark.parametrize(

@@ -140,11 +140,11 @@ def test_a_large_node_holds_several_pods(plan, objects):
     assert test_nodes_have_capacity(plan, large).outcome is MET
 
 
-def test_missing_requests_are_a_warning(plan, objects):
+def test_missing_requests_are_a_remark(plan, objects):
     database = replace(plan.database, cpu=None, memory=None)
     bare = requesting(objects, None, None)
     verdict = test_nodes_have_capacity(replace(plan, database=database), bare)
-    assert (verdict.outcome, len(verdict.warnings)) == (MET, 3)
+    assert (verdict.outcome, len(verdict.remarks)) == (MET, 3)
 
 
 # --- disruption budgets -------------------------------------------------------------------------------------------
@@ -196,10 +196,10 @@ def test_reports_overlapping_budgets(plan, objects):
     )
 
 
-def test_zero_disruptions_is_a_warning(plan, objects):
+def test_zero_disruptions_is_a_remark(plan, objects):
     tight = change(objects, "budgets", lambda budget: replace(budget, max_unavailable="0"), at(B))
     verdict = test_disruption_budget_limits_evictions(plan, tight)
-    assert (verdict.outcome, sum("allows no disruption" in warning for warning in verdict.warnings)) == (MET, 1)
+    assert (verdict.outcome, sum("allows no disruption" in remark for remark in verdict.remarks)) == (MET, 1)
 
 
 # --- namespaces and bindings --------------------------------------------------------------------------------------
@@ -211,7 +211,7 @@ def test_strict_liveness_probe_is_a_remark(timeout, remarks):
     facts = change(
         database_world.workloads(plan), "stateful_sets", lambda workload: replace(workload, liveness_timeout=timeout)
     )
-    assert len(check_readiness(plan, facts).warnings) == remarks
+    assert len(check_readiness(plan, facts).remarks) == remarks
 
 
 @pytest.mark.parametrize(

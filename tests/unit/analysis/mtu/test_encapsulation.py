@@ -224,8 +224,8 @@ def test_detects_header_mismatch(change, message):
 def test_warns_about_outer_df_bit():
     facts = build_facts(captures=(captured(A, request=vxlan_packet(A, B, dont_fragment=True)), captured(B)))
     assert not violated(facts)
-    (warning,) = verdicts(facts)["NET-MTU-004"].warnings
-    assert warning.startswith(f"{A.name} -> {B.name}")
+    (remark,) = verdicts(facts)["NET-MTU-004"].remarks
+    assert remark.startswith(f"{A.name} -> {B.name}")
 
 
 def test_wildcard_device_accepts_any_vni():
@@ -243,7 +243,7 @@ def test_ipip_needs_no_port_or_vni():
         captured(node, request=vxlan_packet(A, B, **header), reply=vxlan_packet(B, A, **header)) for node in (A, B)
     )
     verdict = check_encapsulated(plan, inventory(), Addressing((), ()), build_facts(tunnels=devices, captures=captures))
-    assert (verdict.outcome, verdict.warnings) == (Outcome.MET, ())
+    assert (verdict.outcome, verdict.remarks) == (Outcome.MET, ())
 
 
 def test_uncaptured_successful_probe_is_inconclusive():
@@ -294,10 +294,10 @@ def test_lost_packet_names_both_nodes():
     assert finding.subject == f"{A.name} -> {B.name}"
 
 
-def test_drop_on_receiver_is_warning():
+def test_drop_on_receiver_is_remark():
     facts = with_crafted_packet(crafted_packet(A, B, False, True))
     assert not violated(facts)
-    assert f"{A.name} -> {B.name}" in verdicts(facts)["NET-UNDR-010"].warnings[0]
+    assert f"{A.name} -> {B.name}" in verdicts(facts)["NET-UNDR-010"].remarks[0]
 
 
 def test_undelivered_packet_without_capture_is_violation():

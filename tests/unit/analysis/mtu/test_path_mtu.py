@@ -90,7 +90,7 @@ def plan_for(cloud, path_mtu):
 
 def test_sufficient_headroom_is_met():
     verdict = test_pod_mtu_allows_for_overhead(TWO_REGIONS, mtu_facts())
-    assert (verdict.outcome, verdict.warnings) == (Outcome.MET, ())
+    assert (verdict.outcome, verdict.remarks) == (Outcome.MET, ())
 
 
 def test_pod_mtu_equal_to_underlay_is_violation():
@@ -163,7 +163,7 @@ def test_cloud_limit_applies_without_measurement():
     unmeasured = [pmtu for pmtu in mtu_facts(with_mtu(8951), between_pods).paths if not pmtu.source.on_host]
     verdict = test_pod_mtu_allows_for_overhead(plan_for("aws", 9001), Mtu(tuple(unmeasured)))
     assert "8500" in verdict.findings[0].cause
-    assert any("not measured" in remark for remark in verdict.warnings)
+    assert any("not measured" in remark for remark in verdict.remarks)
 
 
 def test_route_mtu_overrides_interface_mtu():
@@ -190,17 +190,17 @@ def test_unknown_headroom_is_inconclusive(facts):
 
 def test_exactly_the_pod_mtu_passes():
     verdict = test_path_mtu_equals_pod_mtu(TWO_REGIONS, mtu_facts())
-    assert (verdict.outcome, verdict.warnings) == (Outcome.MET, ())
+    assert (verdict.outcome, verdict.remarks) == (Outcome.MET, ())
 
 
 def test_warns_about_unclamped_mss():
     narrow = mtu_facts(with_pmtu(1350, OversizeFailure.SILENT_DROP), between_pods)
     assert any(
         "TCP MSS 1398 needs packets of 1450" in remark
-        for remark in test_path_mtu_equals_pod_mtu(TWO_REGIONS, narrow).warnings
+        for remark in test_path_mtu_equals_pod_mtu(TWO_REGIONS, narrow).remarks
     )
     clamped = replace(narrow, paths=tuple(replace(pmtu, mss=1298) for pmtu in narrow.paths))
-    assert not any("TCP" in remark for remark in test_path_mtu_equals_pod_mtu(TWO_REGIONS, clamped).warnings)
+    assert not any("TCP" in remark for remark in test_path_mtu_equals_pod_mtu(TWO_REGIONS, clamped).remarks)
 
 
 @pytest.mark.parametrize(
@@ -257,7 +257,7 @@ def test_silently_dropped_oversized_packet_is_violation():
 def test_warns_about_underlay_fragmentation():
     verdict = test_path_mtu_equals_pod_mtu(TWO_REGIONS, mtu_facts(with_pmtu(1400), between_nodes))
     assert verdict.outcome is Outcome.MET
-    assert "1500 bytes exceed the underlay PMTU of 1400" in verdict.warnings[0]
+    assert "1500 bytes exceed the underlay PMTU of 1400" in verdict.remarks[0]
 
 
 def test_names_the_affected_node():
@@ -440,4 +440,4 @@ def test_encryption_pads(encryption, link, pod, outcome, remarks):
     plan = plan_for("aws", link)
     plan = replace(plan, cni_settings=replace(plan.cni_settings, encryption=encryption))
     verdict = test_pod_mtu_allows_for_overhead(plan, jumbo(pod_mtu=pod))
-    assert (verdict.outcome, sum("padding" in warning for warning in verdict.warnings)) == (outcome, remarks)
+    assert (verdict.outcome, sum("padding" in remark for remark in verdict.remarks)) == (outcome, remarks)

@@ -116,7 +116,7 @@ def test_calico_release_decides_enforcement(tiers, enforced):
     policies = observed(anp("Deny", SQL), banp("Deny"), *objects)
     assert [policy.path for policy in snapshot_of(policies, world.PLAN).policies] == enforced
     assert sum(
-        "only Calico" in warning for warning in test_selectors_are_satisfiable(world.PLAN, policies).warnings
+        "only Calico" in remark for remark in test_selectors_are_satisfiable(world.PLAN, policies).remarks
     ) == 2 - len(enforced)
 
 

@@ -58,7 +58,7 @@ def test_other_teams_become_one_remark(shared):
     assert restrict_policies(facts, shared.fleet) == facts
     verdict = rules.test_every_selector_matches_something(shared.plan, facts)
     assert verdict.outcome is Outcome.MET
-    assert [f"8 in {shared.region}" in warning for warning in verdict.warnings] == [True]
+    assert [f"8 in {shared.region}" in remark for remark in verdict.remarks] == [True]
 
 
 @pytest.mark.parametrize("selector", [{"matchLabels": {"app": "scaled-to-zero"}}, CONTRADICTION])

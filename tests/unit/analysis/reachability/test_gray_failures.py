@@ -202,7 +202,7 @@ def test_rewritten_options_are_judged_by_their_effect(changes, outcome, text):
     samples = (replace(sample, **changes) if sample.pair.source == X else sample for sample in healthy)
     verdict = test_throughput_of_every_node(PLAN, PathPerformance((), transfers=tuple(samples)))
     assert verdict.outcome is outcome
-    assert text in (verdict.findings[0].cause if outcome is VIOLATED else "".join(verdict.warnings))
+    assert text in (verdict.findings[0].cause if outcome is VIOLATED else "".join(verdict.remarks))
 
 
 def test_one_changed_byte_is_a_violation():
@@ -284,7 +284,7 @@ def test_route_lookups():
     assert Counter(judge(route, route).outcome for route in ("blackhole", "via 10.0.0.1 dev eth0")) == {VIOLATED: 2}
     bypassed = judge("dev tunl0", "rejected by rp_filter")
     assert bypassed.outcome is MET
-    assert bypassed.warnings[0].startswith(f"not verified for the pods of {PAIRS[0].source[1]}")
+    assert bypassed.remarks[0].startswith(f"not verified for the pods of {PAIRS[0].source[1]}")
 
 
 @pytest.mark.parametrize("size", [1, 4])
@@ -378,7 +378,7 @@ def test_blackout_needs_both_ends(interrupted, expected, remarks):
     pairs = plan_pairs(nodes(4, 4, 4), peers=1)
     beats = tuple(HeartbeatSample(p, 600, 590, ((0.0, 8),) if interrupted(p) else ()) for p in pairs)
     verdict = test_loss_within_budget(PLAN, loss(lambda _: False), IdleConnections(heartbeats=beats))
-    assert (result(verdict), len(verdict.warnings)) == (expected, remarks)
+    assert (result(verdict), len(verdict.remarks)) == (expected, remarks)
 
 
 @pytest.mark.parametrize(
@@ -444,7 +444,7 @@ def test_pmtu_discovery_between_nodes_is_a_remark():
     exchange = PayloadExchange(NodePair(X, Y), "db-0", 26257, (replace(ANSWERED, path_mtu=1400),))
     verdict = test_database_ports_carry_full_size_segments(PLAN, DatabasePorts((exchange,)))
     assert verdict.outcome is MET
-    assert verdict.warnings == (f"connections to {B}/db-0 rely on PMTU discovery, which found 1400 bytes",)
+    assert verdict.remarks == (f"connections to {B}/db-0 rely on PMTU discovery, which found 1400 bytes",)
 
 
 @pytest.mark.parametrize(

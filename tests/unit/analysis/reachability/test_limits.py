@@ -33,7 +33,7 @@ def result(verdict):
     """Return the outcome, or "advisory" or "remark"."""
     if verdict.violations and all(violation.advisory for violation in verdict.violations):
         return "advisory"
-    return "remark" if verdict.warnings and not verdict.findings else verdict.outcome.value
+    return "remark" if verdict.remarks and not verdict.findings else verdict.outcome.value
 
 
 def figures(text):

@@ -48,10 +48,10 @@ def test_met_verdict_reports_coverage(sampled: World) -> None:
 def test_warns_of_sampling_for_any_outcome(sampled: World) -> None:
     dropped = tuple(replace(probe, outcome=ProbeOutcome.DROPPED) for probe in sampled.reachability.probes)
     for matrix in (sampled.reachability, replace(sampled.reachability, probes=dropped)):
-        (remark,) = check_between_clusters(sampled.plan, sampled.inventory, matrix).warnings
+        (remark,) = check_between_clusters(sampled.plan, sampled.inventory, matrix).remarks
         assert "10% of pod pairs" in remark
     unsampled = replace(sampled.reachability, sampling=None)
-    assert not check_between_clusters(sampled.plan, sampled.inventory, unsampled).warnings
+    assert not check_between_clusters(sampled.plan, sampled.inventory, unsampled).remarks
 
 
 def test_full_matrix_requires_all_pod_pairs(sampled: World) -> None:
@@ -105,4 +105,4 @@ def test_filtered_ping_is_a_remark(sampled: World, filtered: str, outcome: str) 
         check_between_clusters(sampled.plan, sampled.inventory, matrix),
         check_inside_clusters(sampled.plan, matrix),
     ):
-        assert (verdict.outcome.value, "only ping" in str(verdict.warnings)) == (outcome, outcome == "met")
+        assert (verdict.outcome.value, "only ping" in str(verdict.remarks)) == (outcome, outcome == "met")

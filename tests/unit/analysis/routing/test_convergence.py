@@ -139,7 +139,7 @@ def test_reports_gaps_and_remarks():
     assert "no address" in verdict.observed
     remarked = judge(*series("west-1", True), *series("west-2", True), remarks=("the block was kept",))
     assert remarked.outcome is Outcome.MET
-    assert remarked.warnings == ("the block was kept",)
+    assert remarked.remarks == ("the block was kept",)
 
 
 INVARIANT = replace(ADDED, budget=timedelta(0))

@@ -161,7 +161,7 @@ def test_figures_of_a_slow_client():
         (Kind.AVAILABILITY, {"seconds": 20, "doubtful": 10.5}, "gaps"),
         (Kind.AVAILABILITY, {"streak": 2}, "gaps"),
         (Kind.LATENCY, {"seconds": 5, "streak": 2}, ""),
-        (Kind.LATENCY, {"seconds": 5.5}, "warnings"),
+        (Kind.LATENCY, {"seconds": 5.5}, "remarks"),
         (Kind.LATENCY, {"streak": 3}, "gaps"),
         (Kind.RANGES, {}, ""),
         (Kind.RANGES, {"streak": 1}, "gaps"),
@@ -170,7 +170,7 @@ def test_figures_of_a_slow_client():
 )
 def test_limits_of_an_indicator(kind, values, found):
     findings = measure.check_service(PLAN, [Indicator(kind, "subject", "symptom", **values)])
-    assert "".join(name for name in ("violations", "gaps", "warnings") if getattr(findings, name)) == found
+    assert "".join(name for name in ("violations", "gaps", "remarks") if getattr(findings, name)) == found
     assert findings.examined == 1
 
 

@@ -282,11 +282,11 @@ def test_hitless_modes_use_stall_budget():
 
 
 def test_regions_that_were_not_lost_are_named():
-    assert test_failover_after_pod_loss(PLAN, IN_TURN[:2]).warnings == (
+    assert test_failover_after_pod_loss(PLAN, IN_TURN[:2]).remarks == (
         f"the loss of {C} was not tested: it needs --outages all",
         NO_CANARY,
     )
-    assert test_failover_after_pod_loss(PLAN, IN_TURN).warnings == (NO_CANARY,)
+    assert test_failover_after_pod_loss(PLAN, IN_TURN).remarks == (NO_CANARY,)
 
 
 def test_read_downtime_alone_violates():
@@ -378,7 +378,7 @@ class TestRejoin:
         stalled = outage(OutageMode.ISOLATION, downtime={A: UNTIL_HEALED, B: (50.5, 56.0)})
         verdict = test_regions_rejoin_automatically(PLAN, [stalled])
         assert verdict.outcome is MET
-        assert any("stalled for" in warning for warning in verdict.warnings)
+        assert any("stalled for" in remark for remark in verdict.remarks)
         assert test_regions_rejoin_automatically(with_budgets(rto=5), [stalled]).outcome is VIOLATED
 
 
@@ -480,7 +480,7 @@ class TestPodOfEachRegion:
         database = replace(DATABASE, engine="cockroachdb")
         verdict = test_recovery_from_pod_loss_in_every_region(with_budgets(rto=rto, rejoin=rejoin), [record], database)
         assert verdict.outcome is outcome
-        assert f"{lost} (range 1)" in verdict.warnings[0]
+        assert f"{lost} (range 1)" in verdict.remarks[0]
 
     def test_older_record_is_predicted_from_the_facts(self):
         assert (

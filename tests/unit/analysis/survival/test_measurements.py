@@ -160,7 +160,7 @@ def test_performance():
         (Kind.AVAILABILITY, {"streak": 2}, "gaps"),
         (Kind.LATENCY, {"seconds": 5, "streak": 2}, None),
         (Kind.LATENCY, {"streak": 3}, "gaps"),
-        (Kind.LATENCY, {"seconds": 6}, "warnings"),
+        (Kind.LATENCY, {"seconds": 6}, "remarks"),
         (Kind.RANGES, {"streak": 1}, "gaps"),
         (Kind.RANGES, {"unknown": "unread"}, "gaps"),
         (Kind.CRASHES, {"crashes": 1}, "violations"),
@@ -168,7 +168,7 @@ def test_performance():
 )
 def test_indicator_against_the_rto(kind, values, expected):
     found = check_service(PLAN, [Indicator(kind, "a", "b", **values)])
-    assert next((name for name in ("violations", "gaps", "warnings") if getattr(found, name)), None) == expected
+    assert next((name for name in ("violations", "gaps", "remarks") if getattr(found, name)), None) == expected
     assert found.examined == 1
 
 

@@ -137,7 +137,7 @@ def test_separate_console_certificate_is_reported_once(handshakes_only, served, 
     tls = change(conforming_tls(), "presented", console, chain=(served,), verified=False)
     tls = replace(tls, console_cas=declared, handshakes_only=handshakes_only)
     verdict = test_console_requires_https(PLAN, tls)
-    assert (verdict.outcome, [remark in warning for warning in verdict.warnings]) == (expected, [True] * bool(remark))
+    assert (verdict.outcome, [remark in text for text in verdict.remarks]) == (expected, [True] * bool(remark))
     assert outcome(check_names, tls) is Outcome.MET
 
 

@@ -118,7 +118,7 @@ def test_a_usual_name_that_nothing_dials_is_a_remark(name):
     names, addresses = (tuple(san for san in sans if str(san) != name) for sans in (node.names, node.addresses))
     verdict = check_names(PLAN, serve(conforming_tls(), EAST, replace(node, names=names, addresses=addresses)))
     assert verdict.outcome is Outcome.MET
-    assert f"{name} missing" in verdict.warnings[0]
+    assert f"{name} missing" in verdict.remarks[0]
 
 
 def test_each_pod_may_have_its_own_certificate():
@@ -133,7 +133,7 @@ def test_each_pod_may_have_its_own_certificate():
     )
     verdict = check_names(PLAN, replace(tls, secrets=(), presented=presented, handshakes_only=True))
     assert verdict.outcome is Outcome.MET
-    assert "an added pod would fail" in verdict.warnings[-1]
+    assert "an added pod would fail" in verdict.remarks[-1]
 
 
 def test_unread_join_lists_are_inconclusive():

@@ -68,7 +68,7 @@ def test_the_default_tier_tests_handshakes_logins_and_ingress():
 def test_met_says_what_it_left_out(check):
     verdict = check(PLAN, SERVED)
     assert verdict.outcome is Outcome.MET
-    assert "need the tier secrets" in verdict.warnings[0]
+    assert "need the tier secrets" in verdict.remarks[0]
     assert check(PLAN, serving()).outcome is Outcome.INCONCLUSIVE
 
 
@@ -88,7 +88,7 @@ def test_each_defect_violates_one_requirement(check, changes):
 def test_a_certificate_that_may_be_renewed_in_time_gets_a_remark():
     verdict = VALIDITY(PLAN, serving(not_before=AT - timedelta(days=345), not_after=AT + timedelta(days=20)))
     assert verdict.outcome is Outcome.MET
-    assert "unless it is renewed" in verdict.warnings[0]
+    assert "unless it is renewed" in verdict.remarks[0]
 
 
 MEMBERS = [

@@ -335,7 +335,7 @@ def test_unexposed_clustermesh_service_is_inconclusive():
 def test_refused_connection_counts_as_unfiltered(role):
     case = healthy_case().edit("port_probes", lambda probe: replace(probe, outcome=REFUSED), where(role=role))
     assert not unmet(case)
-    assert any("no listener" in warning for judge in JUDGES.values() for warning in judge(case).warnings)
+    assert any("no listener" in remark for judge in JUDGES.values() for remark in judge(case).remarks)
 
 
 def test_probes_cilium_ports():
@@ -515,7 +515,7 @@ def test_detects_disabled_or_volatile_sysctl(selector, change, message):
 def test_forwarding_needs_no_file_if_the_cni_enables_it():
     case = healthy_case().edit("settings", lambda setting: replace(setting, persistent=None), where(**FORWARD))
     assert unmet(case) == {}
-    assert JUDGES[17](case).warnings == ("us-east-2-node-3: only the CNI enables net.ipv4.ip_forward",)
+    assert JUDGES[17](case).remarks == ("us-east-2-node-3: only the CNI enables net.ipv4.ip_forward",)
     native = replace(case, world=replace(case.world, plan=vary(case.world.plan, cni=Cni.NATIVE)))
     assert finding_texts(native, 17) == ["us-east-2-node-3: net.ipv4.ip_forward: not set at boot"]
 

@@ -549,13 +549,13 @@ def test_node_groups_do_not_cover_load_balancers(balancers, outcome):
     )
     world = replace(world, inventory=replace(world.inventory, services=services))
     verdict = verdicts(world)["NET-UNDR-011"]
-    assert (verdict.outcome, "do not cover load balancers" in str(verdict.warnings)) == (outcome, bool(balancers))
+    assert (verdict.outcome, "do not cover load balancers" in str(verdict.remarks)) == (outcome, bool(balancers))
 
 
 def test_blackhole_for_no_planned_address_is_a_remark():
     world = rerouted(EASTUS, route("10.78.0.0/16", RouteTarget.BLACKHOLE))(azure())
     assert not violated(world)
-    assert "10.78.0.0/16 is a blackhole route" in verdicts(world)["NET-UNDR-004"].warnings[0]
+    assert "10.78.0.0/16 is a blackhole route" in verdicts(world)["NET-UNDR-004"].remarks[0]
 
 
 def test_forwarded_traffic_is_needed_only_without_encapsulation():

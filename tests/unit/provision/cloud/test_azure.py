@@ -246,7 +246,7 @@ def test_missing_peering_violates_only_peering_and_routes(load_world, resources)
 
 def test_detects_forwarded_traffic_disabled(load_world, resources):
     resources.vnet(EAST)["virtualNetworkPeerings"][0]["allowForwardedTraffic"] = False
-    assert "allowForwardedTraffic is off" in verdicts(load_world())["NET-UNDR-003"].warnings[0]
+    assert "allowForwardedTraffic is off" in verdicts(load_world())["NET-UNDR-003"].remarks[0]
 
 
 def test_detects_denied_tunnel_port(load_world, resources):

@@ -193,7 +193,7 @@ def test_accepted_loss_of_exempt_data_is_a_remark(tmp_path):
         plan, record(tmp_path, [PODS_EAST], plan=plan, voters=ZONE_GOAL, accepted=["shop"])
     )
     assert verdict.outcome is MET
-    assert "quorum is lost by shop (range 2)" in verdict.warnings[-1]
+    assert "quorum is lost by shop (range 2)" in verdict.remarks[-1]
 
 
 @pytest.mark.parametrize(

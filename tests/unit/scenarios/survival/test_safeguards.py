@@ -297,7 +297,7 @@ def test_an_edit_during_the_outage_is_a_remark(context, monkeypatch):
     heal = context.outages.heal
     monkeypatch.setattr(context.outages, "heal", lambda: (*heal(), "scaled back", RollbackRemark("it was edited")))
     verdict = check_rejoin(PLAN, run_series(context, KILL))
-    assert (verdict.outcome, verdict.warnings[0]) == (Outcome.MET, "pods-west: it was edited")
+    assert (verdict.outcome, verdict.remarks[0]) == (Outcome.MET, "pods-west: it was edited")
 
 
 def test_the_reason_of_a_failed_outage_keeps_its_remedy(tmp_path):

@@ -94,6 +94,6 @@ def test_no_evidence_of_damage(tmp_path, change, outcome):
     outage = record(tmp_path, "lose", change)
     verdict = test_failover.test_failover_after_pod_loss(PLAN, [outage])
     assert verdict.outcome is outcome, verdict.observed
-    assert NO_CANARY in verdict.warnings
+    assert NO_CANARY in verdict.remarks
     assert was_held(outage)
     assert describe_harm(PLAN, outage, []) == ""

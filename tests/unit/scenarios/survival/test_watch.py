@@ -202,7 +202,7 @@ def test_lasting_damage(world, change, outcome, text):
     world.at(20, lambda: vars(world.model).update(change))
     assert world.watch(35).get(SQL) == outcome
     assert text in world.verdicts[SQL].observed
-    assert NO_CANARY in world.verdicts[SQL].warnings
+    assert NO_CANARY in world.verdicts[SQL].remarks
 
 
 @pytest.mark.parametrize(("down", "period", "times"), [(10, 30, 3), (4, 16, 7)])

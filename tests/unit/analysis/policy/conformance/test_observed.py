@@ -194,7 +194,7 @@ def test_unavailable_bypass_only_warns(part, error):
         test_undeclared_ingress_is_denied, replace(enforcement(), gaps=(Gap(WEST, "bypass", error, (part,)),))
     )
     assert verdict.outcome is Outcome.MET
-    assert any(error in warning for warning in verdict.warnings)
+    assert any(error in remark for remark in verdict.remarks)
 
 
 @pytest.mark.parametrize("part", ["node-ports", "spoofing"])
@@ -295,7 +295,7 @@ def test_missing_sctp_only_warns():
     facts = replace(enforcement(), gaps=(Gap(WEST, "flows over SCTP", "no kernel has it", ("sctp",)),))
     verdict = run_judge(check_undeclared_ports, facts)
     assert verdict.outcome is Outcome.MET
-    assert any("SCTP" in warning and WEST in warning for warning in verdict.warnings)
+    assert any("SCTP" in remark and WEST in remark for remark in verdict.remarks)
 
 
 def test_local_node_is_always_allowed():
@@ -342,7 +342,7 @@ def test_blocked_flow_names_allowing_rule():
 def test_established_connections_only_warn():
     verdict = run_judge(test_policy_applies_to_changed_pods, enforcement())
     assert verdict.outcome is Outcome.MET
-    assert any("stayed open" in warning for warning in verdict.warnings)
+    assert any("stayed open" in remark for remark in verdict.remarks)
 
 
 @pytest.mark.parametrize("mode", [ProbeMode.LABELLED_LATER, ProbeMode.NEW_POD])

@@ -268,7 +268,7 @@ class TestSatisfiable:
         facts = edited(lambda spec: spec.update(types=["Ingress"]))
         verdict = test_selectors_are_satisfiable(PLAN, facts)
         assert verdict.outcome is Outcome.MET
-        assert any("egress/0 has no effect" in warning for warning in verdict.warnings)
+        assert any("egress/0 has no effect" in remark for remark in verdict.remarks)
 
     def test_contradictory_cilium_expressions(self):
         def both(region, document):

@@ -141,7 +141,7 @@ def test_refusal_proves_that_the_packet_was_not_filtered(protocol):
 def test_silence_of_a_udp_port_is_not_counted_as_a_denial():
     verdict = check_undeclared_ports(PLAN, policies(), real_pods())
     assert "UDP" not in verdict.observed
-    assert any("workload_access: listen" in remark for remark in verdict.warnings)
+    assert any("workload_access: listen" in remark for remark in verdict.remarks)
 
 
 def test_test_pod_does_not_replace_a_real_pod_that_could_not_send():

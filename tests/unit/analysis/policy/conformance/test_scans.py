@@ -45,7 +45,7 @@ def test_states_the_coverage(facts, coverage, remark):
     verdict = ingress(facts)
     assert verdict.outcome is Outcome.MET
     assert coverage in verdict.observed
-    assert [remark in warning for warning in verdict.warnings] == ([True] if remark else [])
+    assert [remark in text for text in verdict.remarks] == ([True] if remark else [])
 
 
 def test_ports_that_the_scanning_pod_may_not_use_are_not_covered():
@@ -107,7 +107,7 @@ def test_without_node_access_the_verdict_says_what_it_left_out():
     verdict = ingress(replace(facts, gaps=(Gap("", "ingress from nodes", "needs a tier", (NODE_PROBES_DISABLED,)),)))
     assert verdict.outcome is Outcome.MET
     assert "probes from pods and" in verdict.observed
-    assert verdict.warnings == ("ingress from nodes was not probed: that needs a tier",)
+    assert verdict.remarks == ("ingress from nodes was not probed: that needs a tier",)
 
 
 def test_a_scan_that_timed_out_says_so():

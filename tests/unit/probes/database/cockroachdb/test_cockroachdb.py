@@ -460,7 +460,7 @@ class TestAnswersOfTheServer:
     def test_warns_before_a_licence_throttles(self, cluster, database, plan):
         cluster.notice = "No license is installed. Throttling will begin after 2027-01-02"
         verdict = JUDGES["DB-FORM-011"](plan, database.observe())
-        assert (verdict.outcome, [cluster.notice in warning for warning in verdict.warnings]) == (Outcome.MET, [True])
+        assert (verdict.outcome, [cluster.notice in remark for remark in verdict.remarks]) == (Outcome.MET, [True])
 
     @pytest.mark.parametrize(
         ("days", "text"), [(0, "no licence is set"), (20, "expires in 20.0 days"), (-3, "expired 3.0 days ago")]
@@ -468,7 +468,7 @@ class TestAnswersOfTheServer:
     def test_reads_the_expiry_of_the_licence(self, cluster, database, plan, days, text):
         cluster.licence_s = days * 86400
         verdict = JUDGES["DB-FORM-011"](plan, database.observe())
-        assert (verdict.outcome, [text in warning for warning in verdict.warnings]) == (Outcome.MET, [True])
+        assert (verdict.outcome, [text in remark for remark in verdict.remarks]) == (Outcome.MET, [True])
 
     def test_refused_split_is_a_remark(self, cluster, database):
         cluster.errors["ALTER TABLE"] = ("42501", "operation is disabled within a virtual cluster")

@@ -115,7 +115,7 @@ def test_a_surplus_in_one_region_does_not_replace_a_node_of_another(cluster, dat
 def test_an_exemption_that_matches_nothing_is_a_remark(database, plan):
     names = ("shop", "defaultdb", "shop.orders", "shpo", "shop.order")
     plan = replace(plan, database=replace(plan.database, single_region=names))
-    assert list(JUDGES["DB-FORM-014"](plan, database.observe()).warnings[1:]) == [
+    assert list(JUDGES["DB-FORM-014"](plan, database.observe()).remarks[1:]) == [
         "shpo in database.single_region matches no database or table that the SQL user sees, did you mean 'shop'?",
         "shop.order in database.single_region matches no database or table that the SQL user sees, "
         "did you mean 'shop.orders'?",

@@ -111,4 +111,4 @@ def test_the_dates_of_served_certificates(make_cluster, make_mesh, monkeypatch, 
     assert dialled == ["10.1.1.4:32379"] * (kind == "NodePort") + ["10.96.0.9:2379"]
     assert dict(facts.aliases)[LOCAL] == (REMOTE,)
     assert verdict.outcome.value == outcome
-    assert text in " ".join((verdict.observed, *verdict.warnings))
+    assert text in " ".join((verdict.observed, *verdict.remarks))

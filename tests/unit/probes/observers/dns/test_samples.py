@@ -135,7 +135,7 @@ def test_names_the_node_or_the_replica(judge, samples, subjects):
 )
 def test_unconfirmed_failures_are_remarks(samples, remark):
     verdict = test_local_and_external_names_resolve(LAB.plan, replace(perfect_dns(LAB), samples=tuple(samples)))
-    assert (verdict.outcome, remark in verdict.warnings[0]) == (Outcome.MET, True)
+    assert (verdict.outcome, remark in verdict.remarks[0]) == (Outcome.MET, True)
 
 
 @pytest.mark.parametrize(
