@@ -18,10 +18,10 @@ from meshproof.analysis.policy.model import (
     PolicySnapshot,
 )
 from meshproof.analysis.policy.read import ApiObject, snapshot_from, snapshot_of
-from meshproof.analysis.policy.remainder.allowed import find_validation_error
-from meshproof.analysis.policy.remainder.search import restricted_directions
 from meshproof.analysis.policy.selection import selected_directions
 from meshproof.analysis.policy.sets import address_number, dual_stack_set
+from meshproof.analysis.policy.undeclared.allowed import find_validation_error
+from meshproof.analysis.policy.undeclared.search import restricted_directions
 from meshproof.analysis.routing.settings import calico_setting
 from meshproof.model.advice import Fix, FixKind
 from meshproof.model.facts import Gap, Policies, PolicyEndpoint, RemoteEndpoints

@@ -5,7 +5,7 @@ from collections.abc import Hashable, Iterator
 from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, gap_findings, requirement
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.conformance.access_table import render_access_table
-from meshproof.analysis.policy.conformance.closed_world import remainder_findings
+from meshproof.analysis.policy.conformance.closed_world import undeclared_flow_findings
 from meshproof.analysis.policy.conformance.flows import (
     check_denied,
     flows_by_intent,
@@ -53,7 +53,7 @@ def test_undeclared_ports_are_denied(
 def check_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that only the declared ports are open between database pods (NET-POL-007)."""
     predictor = shared_predictor(policies, plan, enforcement.participants)
-    excess, unknown = remainder_findings(plan, policies, enforcement, None)
+    excess, unknown = undeclared_flow_findings(plan, policies, enforcement, None)
     without_listeners = _regions_without_listeners(enforcement)
     scans = scans_from(enforcement, database=True)
     open_ports, scan_gaps = scan_findings(scans, predictor)
@@ -103,7 +103,7 @@ def _required_between_database_pods(plan: Plan, without_listeners: set[str]) -> 
 @requirement("NET-POL-011", needs=["policy"], optional_facts=["enforcement"])
 def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that ingress to database pods is limited to the declared roles and ports (NET-POL-011)."""
-    excess, unknown = remainder_findings(plan, policies, enforcement, Direction.INGRESS)
+    excess, unknown = undeclared_flow_findings(plan, policies, enforcement, Direction.INGRESS)
     predictor = shared_predictor(policies, plan, enforcement.participants)
     scans = scans_from(enforcement, database=False)
     open_ports, scan_gaps = scan_findings(scans, predictor)
@@ -164,7 +164,7 @@ def _required_from_pods_without_role(plan: Plan) -> dict[Hashable, str]:
 )
 def test_undeclared_egress_is_denied(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that egress from database pods is limited to the declared roles and DNS (NET-POL-013)."""
-    excess, unknown = remainder_findings(plan, policies, enforcement, Direction.EGRESS)
+    excess, unknown = undeclared_flow_findings(plan, policies, enforcement, Direction.EGRESS)
     required: dict[Hashable, str] = {
         (region.name, PeerKind.NO_ROLE): PathRef(f"{DATABASE} pods of " + RegionRef(region.name), "pods without a role")
         for region in plan.regions

@@ -16,11 +16,11 @@ from meshproof.analysis.policy.model import (
     Flow,
     PolicySnapshot,
 )
-from meshproof.analysis.policy.remainder import flows
-from meshproof.analysis.policy.remainder.allowed import build_chains, describe_rejected, describe_unmodelled
-from meshproof.analysis.policy.remainder.witness import PACKETS, PeerClasses
 from meshproof.analysis.policy.selectors.satisfiable import UndecidedError, selector_keys, solve
 from meshproof.analysis.policy.selectors.syntax import Selector
+from meshproof.analysis.policy.undeclared import flows
+from meshproof.analysis.policy.undeclared.allowed import build_chains, describe_rejected, describe_unmodelled
+from meshproof.analysis.policy.undeclared.witness import PACKETS, PeerClasses
 from meshproof.model.cache import cached_on_facts
 from meshproof.model.facts import Gap, Policies
 from meshproof.model.plan import Plan

@@ -4,7 +4,7 @@ A *subject* is a pod of a role, an end of a flow, a probe pod, or a pod of DNS o
 traffic of the pods that it selects, so one that can select no subject is omitted, whatever its rules are. Of the other
 pods, one is kept for each combination of the remaining selectors that they match.
 
-Omitting a pod hides no undeclared flow: its address then counts as free, and the remainder covers any pod that could
+Omitting a pod hides no undeclared flow: its address then counts as free, and the search covers any pod that could
 get a free address.
 """
 

@@ -6,12 +6,12 @@ Pods are created only in the test namespace, and `egress` is the only external a
 from collections.abc import Sequence
 from dataclasses import replace
 
-from meshproof.analysis.policy.conformance.closed_world import evaluate_remainder, probe_addresses
+from meshproof.analysis.policy.conformance.closed_world import evaluate_undeclared_flows, probe_addresses
 from meshproof.analysis.policy.conformance.observed import FlowResult, resolve_trials
 from meshproof.analysis.policy.conformance.predicted import endpoint_of
 from meshproof.analysis.policy.model import Endpoint, PolicySnapshot
 from meshproof.analysis.policy.probe_policies import UNDECLARED_PORT
-from meshproof.analysis.policy.remainder.search import ExcessFlows, choose_probe_flow, labels_to_probe
+from meshproof.analysis.policy.undeclared.search import ExcessFlows, choose_probe_flow, labels_to_probe
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import PeerKind, Policies, WitnessProbe
 from meshproof.model.plan import DATABASE
@@ -38,9 +38,11 @@ def probe_witnesses(
     clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, policies: Policies
 ) -> tuple[WitnessProbe, ...]:
     """Return one result per excess in each cluster that was read completely."""
-    snapshot, remainder = evaluate_remainder(policies, clusters.fleet.plan, probe_addresses(matrix.participants()))
+    snapshot, undeclared = evaluate_undeclared_flows(
+        policies, clusters.fleet.plan, probe_addresses(matrix.participants())
+    )
     unread = {gap.region for gap in policies.gaps}
-    excesses = [excess for excess in remainder.excess if excess.pod.cluster not in unread]
+    excesses = [excess for excess in undeclared.excess if excess.pod.cluster not in unread]
     points = _VantagePoints(clusters, snapshot)
     for endpoint in matrix.endpoints:
         if endpoint.pod or endpoint.participant.kind is PeerKind.OUTSIDE:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.analysis.policy.conformance.closed_world import remainder_findings
+from meshproof.analysis.policy.conformance.closed_world import undeclared_flow_findings
 from meshproof.analysis.policy.model import Direction
 from meshproof.model.facts import Enforcement
 from meshproof.model.fleet import Fleet
@@ -66,7 +66,7 @@ def result(subject, plan, facts):
         return judge("NET-UNDR-010", plan, facts, without=["node-probes"])
     if subject not in DIRECTIONS:
         return judge(subject, plan, facts)
-    violations, gaps = remainder_findings(plan, facts.policies, Enforcement((), ()), DIRECTIONS[subject])
+    violations, gaps = undeclared_flow_findings(plan, facts.policies, Enforcement((), ()), DIRECTIONS[subject])
     return "violated" if violations else "inconclusive" if gaps else "met", str([*violations, *gaps])
 
 

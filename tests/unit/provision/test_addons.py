@@ -17,7 +17,7 @@ from meshproof.analysis.parsers.cockroach import parse_start_command
 from meshproof.analysis.policy import model
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.read import ApiObject, snapshot_from
-from meshproof.analysis.policy.remainder.search import Remainder, compute_remainder
+from meshproof.analysis.policy.undeclared.search import UndeclaredFlows, find_undeclared_flows
 from meshproof.cli.main import main
 from meshproof.model.facts import Addressing, LabelledNamespace, Policies, PolicyEndpoint, PolicyObject
 from meshproof.model.plan import PolicyPlan
@@ -277,7 +277,7 @@ def test_policy_allows_exactly_intended_flows(kind, same_region):
     plan = sample(kind, policy={"allow": allow}).plan()
     plan = replace(plan, regions=tuple(replace(region, cluster_name=None) for region in plan.regions))
     world, roles = policy_world(kind, plan)
-    unintended = compute_remainder(plan, world, [pod for pod, role in roles if role == "database"], frozenset())
+    unintended = find_undeclared_flows(plan, world, [pod for pod, role in roles if role == "database"], frozenset())
     assert not unintended.unknown
     assert bool(unintended.excess) == (kind == "native")
     evaluator = Evaluator(world)
@@ -338,9 +338,9 @@ def test_external_destination_can_be_declared(kind, cidr):
     plan = replace(plan, regions=tuple(replace(region, cluster_name=None) for region in plan.regions))
     world, roles = policy_world(kind, plan)
     pods = [pod for pod, role in roles if role == "database"]
-    assert not compute_remainder(plan, world, pods, frozenset()).excess
+    assert not find_undeclared_flows(plan, world, pods, frozenset()).excess
     undeclared = replace(plan, policy=replace(plan.policy, all_flows=plan.policy.allow))
-    assert compute_remainder(undeclared, world, pods, frozenset()).excess
+    assert find_undeclared_flows(undeclared, world, pods, frozenset()).excess
 
 
 @pytest.mark.parametrize(
@@ -374,6 +374,6 @@ def test_policy_for_a_role_exceeds_only_a_narrower_role(kind, role, narrower):
     assert PolicyPlan.parse(plan.policy.dump()) == plan.policy
     world, roles = policy_world(kind, plan)
     pods = [pod for pod, name in roles if name == "database"]
-    assert compute_remainder(plan, world, pods) == Remainder()
-    directions = {flows.direction.value for flows in compute_remainder(plan_with(narrower), world, pods).excess}
+    assert find_undeclared_flows(plan, world, pods) == UndeclaredFlows()
+    directions = {flows.direction.value for flows in find_undeclared_flows(plan_with(narrower), world, pods).excess}
     assert directions == ({"egress"} if "dns_name" in role else {"ingress", "egress"})

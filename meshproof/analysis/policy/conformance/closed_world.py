@@ -14,13 +14,13 @@ from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.analysis.policy.conformance.required import required_connections
 from meshproof.analysis.policy.model import Direction, EndpointKind, Engine, PolicySnapshot, Protocol
 from meshproof.analysis.policy.read import CLUSTER_POLICY_GROUP, snapshot_of
-from meshproof.analysis.policy.remainder import flows
-from meshproof.analysis.policy.remainder.flows import DEFAULT_ALLOW
-from meshproof.analysis.policy.remainder.search import ExcessFlows, Remainder, compute_remainder
-from meshproof.analysis.policy.remainder.witness import PACKETS
 from meshproof.analysis.policy.selectors.satisfiable import UndecidedError, solve
 from meshproof.analysis.policy.sets import ipv4_set
 from meshproof.analysis.policy.settings import why_unenforced
+from meshproof.analysis.policy.undeclared import flows
+from meshproof.analysis.policy.undeclared.flows import DEFAULT_ALLOW
+from meshproof.analysis.policy.undeclared.search import ExcessFlows, UndeclaredFlows, find_undeclared_flows
+from meshproof.analysis.policy.undeclared.witness import PACKETS
 from meshproof.model.cache import cached_on_facts
 from meshproof.model.cidr import IpAddress
 from meshproof.model.facts import Enforcement, Gap, Participant, PeerKind, Policies, WitnessProbe
@@ -33,7 +33,7 @@ _INPUTS = ("objects", "endpoints", "namespaces", "accounts", "services", "settin
 _EXPECTED = "the policy objects to allow only what policy.allow declares"
 
 
-def remainder_findings(
+def undeclared_flow_findings(
     plan: Plan, policies: Policies, enforcement: Enforcement, direction: Direction | None
 ) -> tuple[list[Finding], list[Finding]]:
     """Return (violations, gaps) for the flows that the policies allow beyond the intent.
@@ -43,7 +43,7 @@ def remainder_findings(
 
     `direction` selects flows with non-database peers; None selects both directions between database pods.
     """
-    snapshot, result = evaluate_remainder(policies, plan, probe_addresses(enforcement.participants))
+    snapshot, result = evaluate_undeclared_flows(policies, plan, probe_addresses(enforcement.participants))
     may_federate = snapshot.engine is Engine.CALICO and not snapshot.options.federation
     unread = policies.gaps_in(*_INPUTS, "remotes") if may_federate else policies.gaps_in(*_INPUTS)
     unknown = [part for part in result.unknown if direction in (None, part.direction)]
@@ -81,8 +81,8 @@ def _unconfirmed_tiers(
         return
     without = replace(policies, objects=objects)
     enforcing = set(_denying_clusters(plan, policies, without, enforcement))
-    snapshot, remainder = evaluate_remainder(without, plan, probe_addresses(enforcement.participants))
-    for excess in remainder.excess:
+    snapshot, undeclared = evaluate_undeclared_flows(without, plan, probe_addresses(enforcement.participants))
+    for excess in undeclared.excess:
         if direction is (None if excess.internal else excess.direction) and excess.pod.cluster not in enforcing:
             observed = "only the Admin or Baseline tier denies it, and no probe shows that the CNI enforces these tiers"
             yield Finding(_finding(snapshot, excess, None).subject, _EXPECTED, observed)
@@ -105,14 +105,14 @@ def probe_addresses(participants: Iterable[Participant]) -> frozenset[IpAddress]
 
 
 @cached_on_facts
-def evaluate_remainder(
+def evaluate_undeclared_flows(
     policies: Policies, plan: Plan, transient: frozenset[IpAddress]
-) -> tuple[PolicySnapshot, Remainder]:
-    """Return the policy model and its remainder. A region without database pods is evaluated for a planned pod."""
+) -> tuple[PolicySnapshot, UndeclaredFlows]:
+    """Return the policy model and its undeclared flows. A region without database pods gets a planned pod."""
     snapshot = snapshot_of(policies, plan)
     role = next((role for role in intent_of(plan).roles if role.name == DATABASE), None)
     if role is None:
-        return snapshot, Remainder()
+        return snapshot, UndeclaredFlows()
     members = {(pod.region, pod.namespace, pod.name) for pod in database_pods(plan, policies)}
     non_members = {(pod.region, pod.namespace, pod.name) for pod in policies.endpoints if pod.non_member}
     database = [
@@ -128,7 +128,7 @@ def evaluate_remainder(
     ]
     snapshot = replace(snapshot, endpoints=(*snapshot.endpoints, *planned))
     plan = _with_closed_ports(plan, policies)
-    return snapshot, compute_remainder(plan, snapshot, [*database, *planned], transient.union(policies.transient))
+    return snapshot, find_undeclared_flows(plan, snapshot, [*database, *planned], transient.union(policies.transient))
 
 
 def _with_closed_ports(plan: Plan, policies: Policies) -> Plan:

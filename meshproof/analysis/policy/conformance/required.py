@@ -18,9 +18,9 @@ from meshproof.analysis.policy.denial import Denial, DenialFinder
 from meshproof.analysis.policy.dns_rules import for_queries
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Engine, Flow, PolicySnapshot, Protocol
 from meshproof.analysis.policy.read import service_backends, snapshot_of
-from meshproof.analysis.policy.remainder import flows
-from meshproof.analysis.policy.remainder.search import NODE_LOCAL_DNS, external_hosts
 from meshproof.analysis.policy.selectors.syntax import Equal
+from meshproof.analysis.policy.undeclared import flows
+from meshproof.analysis.policy.undeclared.search import NODE_LOCAL_DNS, external_hosts
 from meshproof.analysis.scope import is_probe
 from meshproof.model.cache import cached_on_facts
 from meshproof.model.facts import Participant, PeerKind, Policies, PolicyEndpoint, PolicyService

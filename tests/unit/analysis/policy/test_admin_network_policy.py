@@ -1,11 +1,11 @@
-"""AdminNetworkPolicy and BaselineAdminNetworkPolicy in the evaluator, the remainder, the checks and the linter."""
+"""AdminNetworkPolicy and BaselineAdminNetworkPolicy in the evaluator, the undeclared flows, the checks and the linter."""
 
 import json
 from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.policy.conformance.closed_world import remainder_findings
+from meshproof.analysis.policy.conformance.closed_world import undeclared_flow_findings
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.model import Flow, Protocol
 from meshproof.analysis.policy.read import snapshot_of
@@ -15,7 +15,7 @@ from meshproof.suites.policy.test_rules import test_selectors_are_satisfiable
 from tests.topologies import vary
 from tests.unit.analysis.policy.conformance import policy_world as world
 from tests.unit.analysis.policy.test_lint import lint_texts
-from tests.unit.analysis.policy.test_remainder import (
+from tests.unit.analysis.policy.test_undeclared import (
     CALICO,
     CILIUM,
     EGRESS,
@@ -23,7 +23,7 @@ from tests.unit.analysis.policy.test_remainder import (
     PODS,
     document,
     policy,
-    remainder_with,
+    undeclared_with,
     world_with,
 )
 
@@ -93,11 +93,11 @@ def test_engines_differ(documents, by_api, by_calico):
 
 
 @pytest.mark.parametrize("engine", [CALICO, KUBERNETES, CILIUM])
-def test_remainder(engine):
-    opened = remainder_with(engine, anp("Allow", SQL))
+def test_undeclared_flows(engine):
+    opened = undeclared_with(engine, anp("Allow", SQL))
     assert {excess.rule for excess in opened.excess} == (set() if engine is CILIUM else {"anp/guard/ingress/0"})
     too_wide = policy("kubernetes", ingress=[{"from": [{"namespaceSelector": {}}], "ports": [{"port": 22}]}])
-    closed = remainder_with(engine, too_wide, anp("Deny", {"portNumber": {"port": 22}}))
+    closed = undeclared_with(engine, too_wide, anp("Deny", {"portNumber": {"port": 22}}))
     assert bool(closed.excess) is (engine is CILIUM)
     assert not opened.unknown + closed.unknown
 
@@ -126,7 +126,7 @@ def test_unidentified_cni_must_be_seen_to_enforce(probed):
     policies = observed(deny)
     policies = replace(policies, objects=tuple(replace(policies.objects[0], region=region) for region in world.REGIONS))
     facts = world.enforcement() if probed else replace(world.enforcement(), trials=())
-    violations, gaps = remainder_findings(vary(world.PLAN, cni=Cni.NATIVE), policies, facts, EGRESS)
+    violations, gaps = undeclared_flow_findings(vary(world.PLAN, cni=Cni.NATIVE), policies, facts, EGRESS)
     assert not violations
     assert ["no probe shows" in gap.observed for gap in gaps] == ([] if probed else [True] * 3)
 
@@ -173,5 +173,7 @@ def test_a_probe_that_a_network_policy_also_denies_shows_no_enforcement():
     )
     facts = world.enforcement()
     trials = tuple(trial for trial in facts.trials if facts.participants[trial.target].namespace == "meshproof")
-    _, gaps = remainder_findings(vary(world.PLAN, cni=Cni.NATIVE), policies, replace(facts, trials=trials), EGRESS)
+    _, gaps = undeclared_flow_findings(
+        vary(world.PLAN, cni=Cni.NATIVE), policies, replace(facts, trials=trials), EGRESS
+    )
     assert ["no probe shows" in gap.observed for gap in gaps] == [True] * 3

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.analysis.policy.conformance.closed_world import evaluate_remainder
+from meshproof.analysis.policy.conformance.closed_world import evaluate_undeclared_flows
 from meshproof.analysis.policy.scope import restrict_policies
 from meshproof.lab.tools.bench_tenants import add_tenants
 from meshproof.model.facts import Gap, Policies, PolicyObject
@@ -38,7 +38,7 @@ class SharedClusters:
         return restrict_policies(replace(self.facts, objects=(*self.facts.objects, added)), self.fleet)
 
     def undeclared_peers(self, facts):
-        return " ".join(flows.peer for flows in evaluate_remainder(facts, self.plan, frozenset())[1].excess)
+        return " ".join(flows.peer for flows in evaluate_undeclared_flows(facts, self.plan, frozenset())[1].excess)
 
 
 @pytest.fixture(scope="module", params=["real-calico", "real-cilium"])

@@ -3,7 +3,7 @@
 import pytest
 
 from meshproof.analysis.policy.model import Policy, PolicyKind
-from meshproof.analysis.policy.remainder.allowed import find_validation_error
+from meshproof.analysis.policy.undeclared.allowed import find_validation_error
 
 
 @pytest.mark.parametrize(

@@ -14,8 +14,8 @@ from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Protocol
 from meshproof.analysis.policy.read import snapshot_of
-from meshproof.analysis.policy.remainder.allowed import find_validation_error
 from meshproof.analysis.policy.scope import restrict_policies
+from meshproof.analysis.policy.undeclared.allowed import find_validation_error
 from meshproof.gathering import probe_denial
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import NOT_ADMITTED, OWNED

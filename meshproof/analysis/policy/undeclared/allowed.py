@@ -17,10 +17,10 @@ from meshproof.analysis.policy.model import (
     PolicySnapshot,
     format_field_path,
 )
-from meshproof.analysis.policy.remainder.additive import cilium_chains, kubernetes_chains
-from meshproof.analysis.policy.remainder.calico import calico_chains
-from meshproof.analysis.policy.remainder.flows import RuleChain
 from meshproof.analysis.policy.settings import describe_unknown_settings, why_unenforced
+from meshproof.analysis.policy.undeclared.additive import cilium_chains, kubernetes_chains
+from meshproof.analysis.policy.undeclared.calico import calico_chains
+from meshproof.analysis.policy.undeclared.flows import RuleChain
 
 
 def build_chains(evaluator: Evaluator, pod: Endpoint, direction: Direction) -> tuple[RuleChain, ...]:

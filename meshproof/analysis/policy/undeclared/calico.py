@@ -10,8 +10,12 @@ from meshproof.analysis.policy.calico.evaluation import VXLAN_PORT
 from meshproof.analysis.policy.calico.rules import PROTOCOL_NUMBERS, CalicoAction, CalicoRule, EntityRule
 from meshproof.analysis.policy.identity import Identities
 from meshproof.analysis.policy.model import Direction, Endpoint, HostEndpoint, NetworkSet, PolicySnapshot, Protocol
-from meshproof.analysis.policy.remainder import flows
-from meshproof.analysis.policy.remainder.flows import (
+from meshproof.analysis.policy.selectors import endpoint_labels as labels
+from meshproof.analysis.policy.selectors.label_index import bit_positions
+from meshproof.analysis.policy.selectors.syntax import Equal, Has, LabelTest, Selector
+from meshproof.analysis.policy.sets import PortSet, address_number, dual_stack_set
+from meshproof.analysis.policy.undeclared import flows
+from meshproof.analysis.policy.undeclared.flows import (
     ADDRESS,
     ALL_FLOWS,
     RuleChain,
@@ -24,10 +28,6 @@ from meshproof.analysis.policy.remainder.flows import (
     with_protocol,
     within,
 )
-from meshproof.analysis.policy.selectors import endpoint_labels as labels
-from meshproof.analysis.policy.selectors.label_index import bit_positions
-from meshproof.analysis.policy.selectors.syntax import Equal, Has, LabelTest, Selector
-from meshproof.analysis.policy.sets import PortSet, address_number, dual_stack_set
 
 _ATTRIBUTES = {
     labels.NAMESPACE: flows.NAMESPACE,

@@ -9,8 +9,11 @@ from meshproof.analysis.policy.additive import PORT_PROTOCOLS
 from meshproof.analysis.policy.calico.rules import ALL_ICMP
 from meshproof.analysis.policy.identity import SPECIAL_ENTITIES, Identities
 from meshproof.analysis.policy.model import Endpoint, EndpointKind, Engine, PolicySnapshot, Protocol
-from meshproof.analysis.policy.remainder import flows
-from meshproof.analysis.policy.remainder.flows import (
+from meshproof.analysis.policy.selectors.satisfiable import selector_keys, solve
+from meshproof.analysis.policy.selectors.syntax import Equal, Has, In, Not, NotIn, Selector
+from meshproof.analysis.policy.sets import ALL_IPV4, ALL_IPV6, LAST_PORT, IntervalSet, address_at, dual_stack_set
+from meshproof.analysis.policy.undeclared import flows
+from meshproof.analysis.policy.undeclared.flows import (
     ADDRESS,
     KIND,
     PORT,
@@ -22,9 +25,6 @@ from meshproof.analysis.policy.remainder.flows import (
     with_protocol,
     within,
 )
-from meshproof.analysis.policy.selectors.satisfiable import selector_keys, solve
-from meshproof.analysis.policy.selectors.syntax import Equal, Has, In, Not, NotIn, Selector
-from meshproof.analysis.policy.sets import ALL_IPV4, ALL_IPV6, LAST_PORT, IntervalSet, address_at, dual_stack_set
 from meshproof.model.cidr import IpAddress
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan

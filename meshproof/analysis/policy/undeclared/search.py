@@ -11,9 +11,13 @@ from meshproof.analysis.policy.cluster_dns import DNS_PORT, dns_caches, dns_labe
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.identity import Identities, same_node
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, PolicySnapshot, Protocol
-from meshproof.analysis.policy.remainder import flows
-from meshproof.analysis.policy.remainder.allowed import build_chains, describe_rejected, describe_unmodelled
-from meshproof.analysis.policy.remainder.flows import (
+from meshproof.analysis.policy.selectors.satisfiable import UndecidedError, selector_keys, solve
+from meshproof.analysis.policy.selectors.syntax import EndsWith, Equal, Has, In, NotIn, Selector
+from meshproof.analysis.policy.sets import ipv4_set
+from meshproof.analysis.policy.settings import describe_bypasses
+from meshproof.analysis.policy.undeclared import flows
+from meshproof.analysis.policy.undeclared.allowed import build_chains, describe_rejected, describe_unmodelled
+from meshproof.analysis.policy.undeclared.flows import (
     ADDRESS,
     PORT,
     TIE,
@@ -26,11 +30,7 @@ from meshproof.analysis.policy.remainder.flows import (
     with_labels,
     with_protocol,
 )
-from meshproof.analysis.policy.remainder.witness import PACKETS, PeerClasses, Witness, find_witness, with_attributes
-from meshproof.analysis.policy.selectors.satisfiable import UndecidedError, selector_keys, solve
-from meshproof.analysis.policy.selectors.syntax import EndsWith, Equal, Has, In, NotIn, Selector
-from meshproof.analysis.policy.sets import ipv4_set
-from meshproof.analysis.policy.settings import describe_bypasses
+from meshproof.analysis.policy.undeclared.witness import PACKETS, PeerClasses, Witness, find_witness, with_attributes
 from meshproof.model.cidr import IpAddress
 from meshproof.model.plan import DATABASE, ExternalFlow, Plan, PolicyPlan, PolicyRole
 
@@ -75,8 +75,8 @@ class ExcessFlows:
 
 
 @dataclass(frozen=True)
-class RemainderGap:
-    """A reason why a cluster's remainder is inexact in one direction.
+class UndeclaredFlowsGap:
+    """A reason why a cluster's undeclared flows are not known exactly in one direction.
 
     Attributes:
         may_deny: the unmodelled feature could deny flows that were computed as allowed.
@@ -89,11 +89,11 @@ class RemainderGap:
 
 
 @dataclass(frozen=True)
-class Remainder:
+class UndeclaredFlows:
     """The undeclared flows. If both fields are empty, the policies allow nothing beyond the intent."""
 
     excess: tuple[ExcessFlows, ...] = ()
-    unknown: tuple[RemainderGap, ...] = ()
+    unknown: tuple[UndeclaredFlowsGap, ...] = ()
 
 
 def restricted_directions(plan: Plan) -> tuple[Direction, ...]:
@@ -101,9 +101,9 @@ def restricted_directions(plan: Plan) -> tuple[Direction, ...]:
     return (Direction.INGRESS,) if plan.policy and plan.policy.ingress_only else tuple(Direction)
 
 
-def compute_remainder(
+def find_undeclared_flows(
     plan: Plan, snapshot: PolicySnapshot, database: Sequence[Endpoint], transient: Iterable[IpAddress] = ()
-) -> Remainder:
+) -> UndeclaredFlows:
     """Return the flows to and from the database that the policies allow beyond `plan.policy`.
 
     Args:
@@ -118,13 +118,13 @@ def compute_remainder(
         for direction in restricted_directions(plan):
             chains = build_chains(evaluator, pod, direction)
             for reason in describe_unmodelled(evaluator, pod, direction, chains):
-                search.unknown.append(RemainderGap(pod.cluster, direction, reason, may_deny=True))
+                search.unknown.append(UndeclaredFlowsGap(pod.cluster, direction, reason, may_deny=True))
             for reason in (*describe_bypasses(snapshot, pod, direction), *describe_rejected(snapshot, pod, direction)):
-                search.unknown.append(RemainderGap(pod.cluster, direction, reason))
+                search.unknown.append(UndeclaredFlowsGap(pod.cluster, direction, reason))
             undeclared = none_of(intended_flows(plan, plan.policy, snapshot, pod, direction))
             for rule, allowed in allowed_by_rule(chains).items():
                 search.examine(pod, direction, rule, all_of(undeclared, allowed))
-    return Remainder(tuple(search.excess.values()), tuple(dict.fromkeys(search.unknown)))
+    return UndeclaredFlows(tuple(search.excess.values()), tuple(dict.fromkeys(search.unknown)))
 
 
 class _Search:
@@ -135,7 +135,7 @@ class _Search:
         self._peers, self._database = peers, database
         self._examined: set[tuple[str, Direction, str, Selector]] = set()
         self.excess: dict[tuple[str, Direction, str, bool], ExcessFlows] = {}
-        self.unknown: list[RemainderGap] = []
+        self.unknown: list[UndeclaredFlowsGap] = []
 
     def examine(self, pod: Endpoint, direction: Direction, rule: str, flows: Selector) -> None:
         """Record an example of the undeclared flows that a rule allows, if there are any."""
@@ -149,10 +149,10 @@ class _Search:
             certain = {internal for internal, *_ in witnesses}
             if unknowns and any(internal not in certain for internal, *_ in self._witnesses(pod, flows)):
                 reason = f"{rule} may allow undeclared flows: {'; '.join(map(_UNKNOWNS.__getitem__, unknowns))}"
-                self.unknown.append(RemainderGap(pod.cluster, direction, reason))
+                self.unknown.append(UndeclaredFlowsGap(pod.cluster, direction, reason))
         except UndecidedError:
             self.unknown.append(
-                RemainderGap(pod.cluster, direction, f"the conditions of {rule} exceed the solver's limits")
+                UndeclaredFlowsGap(pod.cluster, direction, f"the conditions of {rule} exceed the solver's limits")
             )
             return
         for internal, part, witness in witnesses:

@@ -8,9 +8,9 @@ import yaml
 from meshproof.analysis.policy.calico.cluster_view import ClusterView
 from meshproof.analysis.policy.model import Protocol, Service
 from meshproof.analysis.policy.overrides import overridden_rules
-from meshproof.analysis.policy.remainder.search import compute_remainder
+from meshproof.analysis.policy.undeclared.search import find_undeclared_flows
 from meshproof.model.plan import AllowedFlow
-from tests.unit.analysis.policy.test_remainder import CALICO, EAST, PLAN, PODS, correct, policy, world_with
+from tests.unit.analysis.policy.test_undeclared import CALICO, EAST, PLAN, PODS, correct, policy, world_with
 
 SERVICE = Service(
     name="sql",
@@ -37,7 +37,9 @@ OUTSIDE = "source: {nets: [203.0.113.0/24]}"
 )
 def test_extent(direction, rule, extent):
     extra = policy("calico", **{direction: [yaml.safe_load(f"{{action: Allow, {rule}}}")]})
-    found = compute_remainder(PLAN, replace(world_with(CALICO, correct("calico"), extra), services=(SERVICE,)), PODS)
+    found = find_undeclared_flows(
+        PLAN, replace(world_with(CALICO, correct("calico"), extra), services=(SERVICE,)), PODS
+    )
     assert ({flows.witness.extent for flows in found.excess}, found.unknown) == ({extent} - {""}, ())
 
 
@@ -71,5 +73,5 @@ def test_declared_external_egress_permits_no_ingress(allowed, rule):
     flow = AllowedFlow(source="database", target="203.0.113.0/24", ports=(443,))
     plan = replace(PLAN, policy=replace(PLAN.policy, all_flows=(*PLAN.policy.all_flows, flow)))
     extra = policy("calico", **{allowed: [yaml.safe_load(f"{{action: Allow, protocol: TCP, {rule}}}")]})
-    found = compute_remainder(plan, world_with(CALICO, correct("calico"), extra), PODS)
+    found = find_undeclared_flows(plan, world_with(CALICO, correct("calico"), extra), PODS)
     assert bool(found.excess) == (allowed == "ingress")

@@ -9,8 +9,11 @@ from meshproof.analysis.policy.calico.rules import CalicoAction
 from meshproof.analysis.policy.cilium import CiliumEngine
 from meshproof.analysis.policy.kubernetes import ADMIN, BASELINE, KubernetesEngine
 from meshproof.analysis.policy.model import Direction, Endpoint, PolicySnapshot, Protocol
-from meshproof.analysis.policy.remainder import flows
-from meshproof.analysis.policy.remainder.flows import (
+from meshproof.analysis.policy.selectors.label_selector import LabelOperator, LabelRequirement
+from meshproof.analysis.policy.selectors.syntax import Equal, Has, In, Selector
+from meshproof.analysis.policy.sets import IntervalSet
+from meshproof.analysis.policy.undeclared import flows
+from meshproof.analysis.policy.undeclared.flows import (
     ALL_FLOWS,
     KIND,
     RuleChain,
@@ -22,9 +25,6 @@ from meshproof.analysis.policy.remainder.flows import (
     with_protocol,
     within,
 )
-from meshproof.analysis.policy.selectors.label_selector import LabelOperator, LabelRequirement
-from meshproof.analysis.policy.selectors.syntax import Equal, Has, In, Selector
-from meshproof.analysis.policy.sets import IntervalSet
 
 _ATTRIBUTES = {
     identity.NAMESPACE: flows.NAMESPACE,

@@ -1,4 +1,4 @@
-"""Tests that the remainder contains exactly the undeclared flows, for every policy engine."""
+"""Tests that the search finds exactly the undeclared flows, for every policy engine."""
 
 from dataclasses import replace
 from ipaddress import IPv4Network
@@ -11,11 +11,11 @@ from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, SERVICE_ACCOUNT, same_node
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Engine, Protocol
 from meshproof.analysis.policy.read import ApiObject, snapshot_from
-from meshproof.analysis.policy.remainder import flows
-from meshproof.analysis.policy.remainder.allowed import build_chains
-from meshproof.analysis.policy.remainder.search import choose_probe_flow, compute_remainder, labels_to_probe
-from meshproof.analysis.policy.remainder.witness import PeerClasses
 from meshproof.analysis.policy.selectors.satisfiable import selector_keys, solve
+from meshproof.analysis.policy.undeclared import flows
+from meshproof.analysis.policy.undeclared.allowed import build_chains
+from meshproof.analysis.policy.undeclared.search import choose_probe_flow, find_undeclared_flows, labels_to_probe
+from meshproof.analysis.policy.undeclared.witness import PeerClasses
 from meshproof.model.plan import ExternalFlow
 from tests.unit.analysis.policy import test_additive_properties as union
 from tests.unit.analysis.policy.calico import test_against_reference as calico
@@ -128,8 +128,8 @@ def world_with(engine, *documents, pods=PODS):
     )
 
 
-def remainder_with(engine, *documents):
-    return compute_remainder(PLAN, world_with(engine, correct(engine.value), *documents), PODS)
+def undeclared_with(engine, *documents):
+    return find_undeclared_flows(PLAN, world_with(engine, correct(engine.value), *documents), PODS)
 
 
 @st.composite
@@ -162,8 +162,8 @@ def undeclared_rules(draw, dialect, direction):
 
 
 @pytest.mark.parametrize(("engine", "dialect"), COMBINATIONS)
-def test_correct_policy_has_no_remainder(engine, dialect):
-    result = compute_remainder(PLAN, world_with(engine, correct(dialect)), PODS)
+def test_correct_policy_allows_no_undeclared_flow(engine, dialect):
+    result = find_undeclared_flows(PLAN, world_with(engine, correct(dialect)), PODS)
     assert (result.excess, result.unknown) == ((), ())
 
 
@@ -176,7 +176,7 @@ def test_reports_random_extra_allow_rule(engine, dialect, data, direction, index
         documents.append(policy(dialect, **{direction.value: [rule]}))
     else:
         documents[0]["spec"][direction.value].insert(index, rule)
-    result = compute_remainder(PLAN, world_with(engine, *documents), PODS)
+    result = find_undeclared_flows(PLAN, world_with(engine, *documents), PODS)
     (reported,) = {flows.rule for flows in result.excess}
     assert reported.endswith(f"extra/{direction.value}/0" if separate else f"base/{direction.value}/{index}")
     assert not result.unknown
@@ -239,7 +239,7 @@ def test_agrees_with_evaluator_on_random_policies(engine, data, first):
 @pytest.mark.parametrize("change", [{"labels": {}}, {"kind": EndpointKind.HOST_POD}])
 def test_reports_unselected_database_pod(engine, change):
     pods = PODS[0], replace(PODS[1], **change)
-    result = compute_remainder(PLAN, world_with(engine, correct(engine.value), pods=pods), pods)
+    result = find_undeclared_flows(PLAN, world_with(engine, correct(engine.value), pods=pods), pods)
     assert {(flows.pod.name, flows.direction, flows.rule) for flows in result.excess} == {
         ("db-2", direction, flows.DEFAULT_ALLOW) for direction in Direction
     }
@@ -269,7 +269,7 @@ def from_dev(action, ports="1:100", selector="projectcalico.org/name == 'dev'"):
 )
 def test_tiers_order_pass_and_deny_are_subtracted_exactly(first, tier, extents):
     early = document("projectcalico.org/v3", "Tier", "early", order=1, defaultAction=tier)
-    result = remainder_with(
+    result = undeclared_with(
         CALICO, early, policy("calico", "first", **first), policy("calico", order=2, ingress=[from_dev("Allow")])
     )
     assert [flows.witness.extent for flows in result.excess] == extents
@@ -299,7 +299,7 @@ def test_tiers_order_pass_and_deny_are_subtracted_exactly(first, tier, extents):
     ],
 )
 def test_witness_describes_allowed_flow(engine, spec, witness):
-    first = remainder_with(engine, policy(engine.value, **spec)).excess[0]
+    first = undeclared_with(engine, policy(engine.value, **spec)).excess[0]
     assert witness in f"{first.peer} {first.witness.packet}"
 
 
@@ -340,7 +340,7 @@ def admin(kind, namespaces):
     ],
 )
 def test_unmodelled_feature_is_unknown(engine, extra, reason):
-    result = remainder_with(engine, extra)
+    result = undeclared_with(engine, extra)
     assert reason in result.unknown[0].reason
     assert not result.excess
 
@@ -350,14 +350,14 @@ def test_only_cilium_ignores_controller_labels(engine, dialect):
     labels = {"statefulset.kubernetes.io/pod-name": "db-1"}
     pods, base = (replace(PODS[0], labels=DB | labels),), correct(dialect)
     base["spec"] |= {key: {"matchLabels": labels} for key in DIALECTS[dialect][3]}
-    result = compute_remainder(PLAN, world_with(engine, base, pods=pods), pods)
+    result = find_undeclared_flows(PLAN, world_with(engine, base, pods=pods), pods)
     assert {flows.rule for flows in result.excess} == ({flows.DEFAULT_ALLOW} if engine is CILIUM else set())
 
 
 def test_ignores_unmodelled_policy_for_other_pods():
     other = policy("calico", selector="app == 'web'", ingress=[{"action": "Deny", "schedule": "nights"}])
-    assert not remainder_with(CALICO, other).unknown
-    assert not remainder_with(CILIUM, admin("ClusterNetworkPolicy", {"matchLabels": {"stage": "dev"}})).unknown
+    assert not undeclared_with(CALICO, other).unknown
+    assert not undeclared_with(CILIUM, admin("ClusterNetworkPolicy", {"matchLabels": {"stage": "dev"}})).unknown
 
 
 @pytest.mark.parametrize(
@@ -372,7 +372,7 @@ def test_ignores_unmodelled_policy_for_other_pods():
 )
 def test_witness_probe_is_limited_to_probe_namespace_and_egress_port(peer, port, probed, labels):
     extra = policy("calico", egress=[calico_rule(EGRESS, peer, ("TCP", port, None))])
-    (excess,) = remainder_with(CALICO, extra).excess
+    (excess,) = undeclared_with(CALICO, extra).excess
     test_pod = replace(PODS[0], name="stand-in", namespace="probes", address=address(EAST, 8))
     plain = replace(test_pod, name="plain", labels={}, address=address(EAST, 9))
     points = test_pod, plain, Endpoint("egress", EndpointKind.EXTERNAL, PLAN.egress.address)
@@ -390,7 +390,7 @@ def test_only_the_own_node_of_a_pod_needs_no_declaration(kind, node, is_excess):
     peer = Endpoint("peer", kind, PLAN.region(EAST).node_cidr[9], EAST, "dev", node)
     extra = policy("calico", ingress=[calico_rule(INGRESS, ("cidr", f"{peer.address}/32"), ("TCP", 22, None))])
     world = world_with(CALICO, correct("calico"), extra, pods=(PODS[0], peer))
-    assert bool(compute_remainder(PLAN, world, PODS[:1]).excess) is is_excess
+    assert bool(find_undeclared_flows(PLAN, world, PODS[:1]).excess) is is_excess
 
 
 @pytest.mark.parametrize(
@@ -409,8 +409,8 @@ def test_only_the_own_node_of_a_pod_needs_no_declaration(kind, node, is_excess):
 )
 def test_an_icmpv6_type_is_denied_by_its_name(name, number):
     allow, deny = ([{"icmps": [{"fields": [{"family": "IPv6", "type": icmp_type}]}]}] for icmp_type in (number, name))
-    assert remainder_with(CILIUM, policy("cilium", egress=allow)).excess
-    assert not remainder_with(CILIUM, policy("cilium", egress=allow, egressDeny=deny)).excess
+    assert undeclared_with(CILIUM, policy("cilium", egress=allow)).excess
+    assert not undeclared_with(CILIUM, policy("cilium", egress=allow, egressDeny=deny)).excess
 
 
 @pytest.mark.parametrize("declared", Direction)
@@ -419,4 +419,4 @@ def test_an_external_flow_is_declared_in_one_direction(declared, allowed, monkey
     flow = ExternalFlow((IPv4Network("203.0.113.0/24"),), (443,), ingress=declared is INGRESS)
     monkeypatch.setattr(type(PLAN.policy), "external", property(lambda _: (flow,)))
     extra = policy("calico", **{allowed.value: [calico_rule(allowed, ("cidr", "203.0.113.0/24"), ("TCP", 443, None))]})
-    assert bool(remainder_with(CALICO, extra).excess) == (allowed is not declared)
+    assert bool(undeclared_with(CALICO, extra).excess) == (allowed is not declared)
