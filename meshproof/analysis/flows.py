@@ -71,7 +71,7 @@ _Result = tuple[Outcome, str, FlowLayer | None]
 
 
 class FlowEvaluator:
-    """Evaluates probes of the declared flows. The policies explain results, and decide whether a look-alike counts."""
+    """Evaluates probes of the declared flows. The policies explain results, and decide whether a test pod counts."""
 
     def __init__(self, plan: Plan, flows: Flows, policies: Policies) -> None:
         self._plan, self._flows = plan, flows
@@ -124,10 +124,7 @@ class FlowEvaluator:
 
     def _ends(self, flow: DeclaredFlow, attempt: FlowAttempt) -> str:
         source = self._flows.participants[attempt.source]
-        if source.kind is PeerKind.MEMBER:
-            sender = f"real pod {source.name}"
-        else:
-            sender = f"{'look-alike' if self._plan.source_role(flow) else 'test'} pod on {source.node}"
+        sender = f"real pod {source.name}" if source.kind is PeerKind.MEMBER else f"test pod on {source.node}"
         if attempt.trial is None:
             return f"{sender} to {flow.target}"
         probe = self._trials[attempt.trial]

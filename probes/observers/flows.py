@@ -1,6 +1,6 @@
 """Probe the flows that the environment file declares, with their positive controls.
 
-Real pods send if `probes.workload_access` allows that, and otherwise look-alikes: test pods with the role's labels.
+Real pods send if `probes.workload_access` allows that, and otherwise test pods with the role's labels.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -42,7 +42,7 @@ from meshproof.probes.runtime.workloads import (
     client_role,
     flow_sources,
     lasting_pods,
-    look_alike_namespace,
+    namespace_of_test_pod,
     running_pods,
     without_non_members,
 )
@@ -67,7 +67,7 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
     """Yield the permissions for probing flows. Pods in the user's own namespaces are needed only as test pods."""
     yield RbacRule("list", "", "services", None, "to find the targets of flows")
     sources = () if scope.has(Capability.WORKLOAD_PROBES) else flow_sources(scope.fleet.plan, scope.region)
-    for namespace in sorted({look_alike_namespace(scope.fleet, role) for role in (None, *sources)}):
+    for namespace in sorted({namespace_of_test_pod(scope.fleet, role) for role in (None, *sources)}):
         yield from probe_rules(namespace) + selector_rules(namespace)
 
 
@@ -122,7 +122,7 @@ class FlowProber:
         self._listed = dict(clusters.each(lists, lambda key: key[0], lambda api, key: api.items(f"/api/v1/{key[1]}")))
 
     def run(self, settle: timedelta) -> Flows:
-        """Send all probes, after waiting at most `settle` for the open flows of look-alikes. Raises ProbeError."""
+        """Send all probes, after waiting at most `settle` for the open flows of test pods. Raises ProbeError."""
         with ExitStack() as cleanup:
             return self.probe(settle, cleanup)
 
@@ -133,7 +133,7 @@ class FlowProber:
         return pod
 
     def probe(self, settle: timedelta, cleanup: ExitStack) -> Flows:
-        """Like `run`, but the look-alikes remain until `cleanup` is closed."""
+        """Like `run`, but the test pods remain until `cleanup` is closed."""
         senders = list(self._senders(cleanup))
         found = self._clusters.each(senders, lambda pair: self._node(pair[1].source)[0], self._find_targets)
         targets = [target.participant for _, result in found if isinstance(result, list) for target in result]
@@ -163,15 +163,15 @@ class FlowProber:
                 yield from ((sources.flow, attempt) for attempt in attempts)
             else:
                 missing.setdefault((sources.role, sources.region), []).append(sources)
-        look_alikes = self._clusters.each(
-            missing, lambda key: key[1], lambda _api, key: self._look_alike(*key, probes, cleanup)
+        senders = self._clusters.each(
+            missing, lambda key: key[1], lambda _api, key: self._find_or_start_sender(*key, probes, cleanup)
         )
-        for key, result in look_alikes:
+        for key, result in senders:
             for sources in missing[key]:
                 if isinstance(result, ProbeError):
                     self._gap(sources.flow, sources.region, result)
                 else:
-                    yield from ((sources.flow, attempt) for attempt in self._from_look_alike(sources, *result))
+                    yield from ((sources.flow, attempt) for attempt in self._from_test_pod(sources, *result))
 
     def _sample_sources(self) -> Iterator[_Sources]:
         for flow in self._plan.flows:
@@ -210,19 +210,19 @@ class FlowProber:
             for pod in sources.sample
         ]
 
-    def _from_look_alike(self, sources: _Sources, look_alike: Participant, pod: ProbePod) -> list[FlowAttempt]:
+    def _from_test_pod(self, sources: _Sources, sender: Participant, pod: ProbePod) -> list[FlowAttempt]:
         """Return an attempt for each pod of the sample or, if there is none, one for the role itself."""
         flow, role = sources.flow, sources.role
         if originals := [self._add(original) for original in sources.sample]:
-            return [FlowAttempt(flow.name, self._add(look_alike, pod), original) for original in originals]
-        if role and role.namespaces and look_alike.namespace not in role.namespaces:
+            return [FlowAttempt(flow.name, self._add(sender, pod), original) for original in originals]
+        if role and role.namespaces and sender.namespace not in role.namespaces:
             self._gap(flow, sources.region, f"no pod of {flow.source} is running")
             return []
         if role:
             self._unprobed.add((flow.name, sources.region, "real source pods (none is running)"))
-        return [FlowAttempt(flow.name, self._add(look_alike, pod), None)]
+        return [FlowAttempt(flow.name, self._add(sender, pod), None)]
 
-    def _look_alike(
+    def _find_or_start_sender(
         self, role: PolicyRole | None, region: str, probes: ProbeSet, cleanup: ExitStack
     ) -> tuple[Participant, ProbePod]:
         """Return a probe pod that has the role or no role, or else start a test pod. Raises ProbeError."""
@@ -239,7 +239,7 @@ class FlowProber:
                 return known, pod
         kind = PeerKind.ROLE if name else PeerKind.NO_ROLE
         planned = test_pods.define_test_pod(fleet, region, nodes[0], name, kind=kind)
-        pod = replace(planned.pod, namespace=look_alike_namespace(fleet, role))
+        pod = replace(planned.pod, namespace=namespace_of_test_pod(fleet, role))
         cleanup.callback(test_pods.delete_test_pods, self._clusters, [pod])
         ports = [UNDECLARED_PORT]
         running, gaps = test_pods.start_test_pods(self._clusters, probes, [replace(planned, pod=pod)], ports)
@@ -496,8 +496,8 @@ class FlowProber:
     def _sources(self, region: str, role: PolicyRole) -> list[KubeObject]:
         """Return the real pods that send a role's flows. Short-lived ones are omitted if a test pod can send."""
         running = self._running(region, role)
-        has_look_alike = role.name == CLIENT or not role.namespaces
-        return lasting_pods(running, role, self._clusters) if has_look_alike else running
+        has_test_pod = role.name == CLIENT or not role.namespaces
+        return lasting_pods(running, role, self._clusters) if has_test_pod else running
 
     def _probes_at(self, node: NodeKey, probes: ProbeSet) -> dict[int, ProbePod]:
         pods = (pod for pod in probes.pods if (pod.region, pod.node) == node)

@@ -69,7 +69,7 @@ validations:
       size(variables.allowedCapabilities) > 0 || variables.containers.all(c,
       c.?securityContext.?allowPrivilegeEscalation.orValue(true) == false &&
       c.?securityContext.?runAsNonRoot.orValue(variables.pods[0].spec.?securityContext.?runAsNonRoot.orValue(false)))
-  # Your own namespaces, in which client pods and look-alikes run, may have no Pod Security level.
+  # Your own namespaces, in which client pods and the test pods of flows run, may have no Pod Security level.
   - message: the pod must keep the default seccomp, AppArmor and SELinux confinement at this tier
     expression: >-
       size(variables.allowedCapabilities) > 0 || variables.pods.all(p, variables.containers.all(c,

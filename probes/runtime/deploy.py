@@ -51,7 +51,7 @@ from meshproof.probes.runtime.workloads import (
     client_namespace,
     client_role,
     flow_sources,
-    look_alike_namespace,
+    namespace_of_test_pod,
     nodes_to_enter,
 )
 
@@ -326,7 +326,7 @@ def delete_expired(clusters: Clusters) -> tuple[str, ...]:
 
 def namespaces(fleet: Fleet, region: str) -> tuple[str, ...]:
     """Return the namespaces of a region's probe pods, client pods and test pods."""
-    own = sorted(look_alike_namespace(fleet, role) for role in (None, *flow_sources(fleet.plan, region)))
+    own = sorted(namespace_of_test_pod(fleet, role) for role in (None, *flow_sources(fleet.plan, region)))
     return tuple(dict.fromkeys((fleet.probe_namespace, client_namespace(fleet, region), *own)))
 
 

@@ -3,7 +3,7 @@
 from collections import Counter
 
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.probes.runtime.workloads import client_namespace, flow_sources, look_alike_namespace
+from meshproof.probes.runtime.workloads import client_namespace, flow_sources, namespace_of_test_pod
 
 WITNESS_PODS = 6
 """Pods that one run creates for witnesses."""
@@ -31,11 +31,11 @@ def footprint(fleet: Fleet, region: str, nodes: int) -> dict[str, Counter[str]]:
     if (clients := client_namespace(fleet, region)) != fleet.probe_namespace:
         add(clients, {"pods": nodes})
     if plan.policy and Capability.POLICY in enabled:
-        tests = look_alike_namespace(fleet, None)
+        tests = namespace_of_test_pod(fleet, None)
         scanners = plan.database.replicas_in(region) if plan.database else 1
         add(tests, {"pods": len(plan.policy.roles) + 1 + scanners + WITNESS_PODS})
         if on_hosts:
             add(tests, {"services": _NODE_PORT_SERVICES, "services.nodeports": _NODE_PORTS})
     for role in flow_sources(plan, region):
-        add(look_alike_namespace(fleet, role), {"pods": 1})
+        add(namespace_of_test_pod(fleet, role), {"pods": 1})
     return dict(sorted(usage.items()))

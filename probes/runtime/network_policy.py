@@ -23,7 +23,7 @@ from meshproof.model.plan import DATABASE, Plan
 from meshproof.probes.runtime.cni_api import STORED_GROUP, VERSIONS
 from meshproof.probes.runtime.permissions import installed_name
 from meshproof.probes.runtime.rbac import installed_metadata
-from meshproof.probes.runtime.workloads import client_namespace, look_alike_namespace
+from meshproof.probes.runtime.workloads import client_namespace, namespace_of_test_pod
 
 OVERRIDING_ORDER = 999
 """The Calico order just before NetworkPolicy (1000). A policy without an order comes after all that have one."""
@@ -123,14 +123,14 @@ def _allowances(fleet: Fleet, region: str, api_servers: Sequence[Destination]) -
     if plan.policy and plan.protects_database:
         excluded |= plan.policy.role(DATABASE).labels
 
-    own_namespaces = dict.fromkeys((fleet.probe_namespace, look_alike_namespace(fleet, None)))
+    own_namespaces = dict.fromkeys((fleet.probe_namespace, namespace_of_test_pod(fleet, None)))
     own_pods = _Pods({OWNED: "true"}, excluded)
     tests_node_ports = Capability.NODE_PROBES in fleet.effective_capabilities
     port = undeclared_port(plan.policy) if plan.policy and tests_node_ports else None
     for namespace in own_namespaces:
         yield _Allowance(PROBES, namespace, own_pods, list(Direction), mesh, destinations, node_port_target=port)
     if (namespace := client_namespace(fleet, region)) not in own_namespaces:
-        # Not the look-alikes in that namespace, which must have the policy of the pods that they represent.
+        # Not the test pods in that namespace, which must have the policy of the pods that they represent.
         clients = _Pods({OWNED: "true", ROLE: "pod"}, excluded)
         yield _Allowance(PROBES, namespace, clients, [Direction.EGRESS], mesh, destinations)
     if fleet.outage_timer and Capability.DISRUPTION in fleet.effective_capabilities:

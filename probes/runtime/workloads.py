@@ -100,7 +100,7 @@ def flow_sources(plan: Plan, region: str) -> set[PolicyRole | None]:
     return {plan.source_role(flow) for flow in plan.flows if region in plan.source_regions(flow)}
 
 
-def look_alike_namespace(fleet: Fleet, role: PolicyRole | None) -> str:
+def namespace_of_test_pod(fleet: Fleet, role: PolicyRole | None) -> str:
     """Return the namespace of the test pod that sends a flow. With labels, it would join the Services of the role's."""
     policy = fleet.plan.policy
     return role.namespaces[0] if role and not role.labels else (policy and policy.namespace) or fleet.probe_namespace

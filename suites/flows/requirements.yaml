@@ -12,7 +12,7 @@ requirements:
     method:
       observation: >-
         For each entry of `flows`, in every source region, connects to the target: from up to two real pods with
-        `probes.workload_access`, otherwise from a look-alike pod. A role or Service is represented by three pods per
+        `probes.workload_access`, otherwise from a test pod. A role or Service is represented by three pods per
         region, and one of each further workload. A failure is repeated with twice the timeout, and a slow connection up
         to four times. An open TCP connection is repeated six times, and slowly 20 more if a SYN gets no answer.
       met: Every TCP flow connects and every UDP datagram is answered, with a lowest RTT within `latency`.
@@ -21,7 +21,7 @@ requirements:
         UDP, silence counts only if the target answers another probe. The finding names the layer. Or the policy objects
         deny the flow from a real pod to a role, a Service or an external address, and no probe from that pod passed.
       inconclusive: >-
-        A probe or a look-alike pod failed, policy may treat the look-alike unlike the real pods, or UDP gets no answer
+        A probe or a test pod failed, policy may treat the test pod unlike the real pods, or UDP gets no answer
         from anywhere.
     next_check: Check the entry in `flows`, then the layer that the finding names. `meshproof probe` repeats one flow.
     remedy: >-
@@ -48,7 +48,7 @@ requirements:
       violated: A TCP handshake completes, or a UDP datagram is answered.
       inconclusive: >-
         A probe or a control failed, the target has no address, the port refuses every probe, or policy may treat a
-        look-alike unlike the real pods.
+        test pod unlike the real pods.
     next_check: Check the entry in `flows`, then which rule allows the flow.
     remedy: >-
       Check the entry in `flows`. If it is correct, remove the rule that the finding names, or add a policy or firewall

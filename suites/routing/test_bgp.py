@@ -289,7 +289,7 @@ def test_ebgp_sessions_are_established(
         remarks=_age_remarks(plan, inventory, routing, internal=False),
         violations=[
             *_connection_findings(plan, inventory, index, faults),
-            *_sessions_with_strangers(plan, inventory, configuration, routing),
+            *_sessions_with_unknown_hosts(plan, inventory, configuration, routing),
         ],
         gaps=[
             *gap_findings(inventory.gaps),
@@ -299,7 +299,7 @@ def test_ebgp_sessions_are_established(
     )
 
 
-def _sessions_with_strangers(
+def _sessions_with_unknown_hosts(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
 ) -> Iterator[Finding]:
     """Report cross-cluster BGPPeers whose address no node has, but which a host answers. It can announce routes."""

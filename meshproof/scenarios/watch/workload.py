@@ -92,7 +92,7 @@ class RotatingWorkload:
         readable = self._regions
         finals: list[Operation] = []
         while self._unchecked:
-            read = partial(self._read_patiently, self._unchecked[0])
+            read = partial(self._read_until_timeout, self._unchecked[0])
             finals = []
             for _ in range(2):  # two rounds distinguish divergent regions from a late commit
                 results = dict(map_concurrently(read, readable))
@@ -120,7 +120,7 @@ class RotatingWorkload:
                 self._check_oldest(finals)
             self._rotate()
 
-    def _read_patiently(self, history: _History, region: str) -> list[Operation]:
+    def _read_until_timeout(self, history: _History, region: str) -> list[Operation]:
         return poll(partial(self._read, history, region), within=self._timeout)
 
     def _read(self, history: _History, region: str) -> list[Operation]:

@@ -28,7 +28,7 @@ from meshproof.probes.runtime.agent_client import start_port_listeners
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.selectors import pod_selectors
-from meshproof.probes.runtime.workloads import look_alike_namespace
+from meshproof.probes.runtime.workloads import namespace_of_test_pod
 
 NODE_PORTS = "node-ports"
 """The gap part for NodePorts that could not be created."""
@@ -166,7 +166,7 @@ def define_test_pod(fleet: Fleet, region: str, node: str, role: str, *, kind: Pe
     """Define a test pod with a unique name, without creating it."""
     suffix = re.sub(r"[^a-z0-9]+", "-", (role or "no-role").lower())[:12].strip("-")
     name = deploy.pod_name(secrets.token_hex(3), node, suffix)
-    return PolicyPod(ProbePod(region, node, look_alike_namespace(fleet, None), name, on_host=False), kind, role)
+    return PolicyPod(ProbePod(region, node, namespace_of_test_pod(fleet, None), name, on_host=False), kind, role)
 
 
 def start_test_pods(

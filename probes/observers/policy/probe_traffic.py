@@ -46,7 +46,7 @@ from meshproof.probes.runtime.network_policy import network_policies
 from meshproof.probes.runtime.permissions import CILIUM_GROUP
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.probes.runtime.rbac import INSTALLATION
-from meshproof.probes.runtime.workloads import client_namespace, client_role, look_alike_namespace
+from meshproof.probes.runtime.workloads import client_namespace, client_role, namespace_of_test_pod
 
 _Port = tuple[Protocol, int]
 _DNS_PORTS = ((Protocol.UDP, DNS_PORT), (Protocol.TCP, DNS_PORT))
@@ -283,7 +283,7 @@ class _Sample:
         self._peers = [self._probe_pod("probe pods", name, fleet.probe_namespace) for name in regions]
         self._clients = {name: self._probe_pod("client pods", name, client_namespace(fleet, name)) for name in regions}
         labels = {**dict(fleet.pod_settings.labels), OWNED: "true", ROLE: TEST_POD_ROLE}
-        namespace = look_alike_namespace(fleet, None)
+        namespace = namespace_of_test_pod(fleet, None)
         self._test_pods = {name: self._pod("test pods", name, namespace, labels) for name in regions}
         self._nodes = [
             Endpoint("nodes", EndpointKind.NODE, self._free_address(region.node_cidr), region.name)

@@ -83,13 +83,13 @@ def test_a_dns_rollout_passes_and_is_no_region_loss(lab, control, tmp_path):
 def test_a_region_loss_made_by_hand_is_measured_and_fails_a_watch_that_ends_first(lab, control, tmp_path):
     environment = yaml.safe_load(lab.folder.environment.read_text())
     environment.setdefault("budgets", {})["rejoin"] = "1s"
-    impatient = tmp_path / "impatient.yaml"
-    impatient.write_text(yaml.safe_dump(environment))
+    short_budget = tmp_path / "short-budget.yaml"
+    short_budget.write_text(yaml.safe_dump(environment))
     path = f"/apis/apps/v1/namespaces/{LOST}/statefulsets/cockroachdb"
     replicas = control.get(LOST, path)["spec"]["replicas"]
     with (
         watching(lab, tmp_path, f"--expect-loss={LOST}") as process,
-        watching(lab, tmp_path / "plain", file=impatient) as plain,
+        watching(lab, tmp_path / "plain", file=short_budget) as plain,
     ):
         for watcher in (process, plain):
             wait_for(watcher, {LOST: "SQL up"})

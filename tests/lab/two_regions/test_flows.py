@@ -81,7 +81,7 @@ def test_tunnel(probe, lab):
     assert f"dropped on node {target.name}" in output
 
 
-def test_policy_rule_from_a_look_alike(probe, lab, control, tmp_path):
+def test_policy_rule_from_a_test_pod(probe, lab, control, tmp_path):
     document = yaml.safe_load(lab.folder.environment.read_text())
     document = {key: value for key, value in document.items() if key not in ("provider", "database", "flows")}
     document["policy"] = {"roles": {"store": "app=database-store", "demo": "app=demo"}}
@@ -89,4 +89,4 @@ def test_policy_rule_from_a_look_alike(probe, lab, control, tmp_path):
     step = Create(OTHER, "/apis/crd.projectcalico.org/v1/globalnetworkpolicies", DENY)
     output = probe(f"store@{EAST}", f"demo@{OTHER}:80", steps=[step], file=file)[1]
     assert "not connected: policy rule: policy denies it (ingress: rule gnp/no-demo/ingress/0" in output
-    assert "look-alike pod" in output
+    assert "test pod" in output

@@ -284,10 +284,10 @@ def test_udp_silence_counts_only_if_another_probe_is_answered(network, expect, w
 
 
 @pytest.mark.parametrize(("source", "namespace"), [("web", "meshproof"), ("namespace/shop", "shop")])
-def test_look_alikes_send_without_workload_access_and_are_deleted(network, source, namespace):
+def test_that_test_pods_send_without_workload_access_and_are_deleted(network, source, namespace):
     network.access = False
     verdicts = network.verdicts(source, "api")
-    assert all(verdict.outcome is Outcome.MET and "look-alike pod" in verdict.observed for verdict in verdicts)
+    assert all(verdict.outcome is Outcome.MET and "test pod" in verdict.observed for verdict in verdicts)
     assert [pod.namespace for pod in network.created] == [namespace] * 3
     assert set(network.deleted) == set(network.created)
     (granted,) = (role for role in roles(network.fleet, EAST) if role.name == "observe-flows")
@@ -299,7 +299,7 @@ def test_workload_access_needs_no_pods_in_the_users_namespaces(network):
     assert all(rule.namespace != "shop" for role in roles(network.fleet, EAST) for rule in role.rules)
 
 
-def test_a_look_alike_that_policy_treats_differently_proves_nothing(network):
+def test_a_test_pod_that_policy_treats_differently_proves_nothing(network):
     network.access = False
     network.isolate("web", EAST, "Egress")
     verdict = network.verdict("api", expect="closed")
@@ -307,7 +307,7 @@ def test_a_look_alike_that_policy_treats_differently_proves_nothing(network):
     assert "probes.workload_access" in verdict.observed
 
 
-def test_a_look_alike_does_not_overrule_the_denial_of_the_real_pod(network):
+def test_a_test_pod_does_not_overrule_the_denial_of_the_real_pod(network):
     network.access = False
     network.isolate("web", EAST, "Egress")
     verdict = network.verdict("api")

@@ -1,4 +1,4 @@
-"""AdminNetworkPolicy and BaselineAdminNetworkPolicy in the evaluator, the undeclared flows, the checks and the linter."""
+"""AdminNetworkPolicy and BaselineAdminNetworkPolicy in the evaluator, the solver, the checks and the linter."""
 
 import json
 from dataclasses import replace

@@ -11,6 +11,7 @@ from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, F
 from meshproof.model.verdict import Outcome
 from meshproof.suites.policy.test_allowed import test_database_pods_reach_peers_and_dependencies
 from meshproof.suites.policy.test_denied import test_undeclared_ingress_is_denied
+from tests.unit.analysis.policy import test_undeclared as undeclared
 from tests.unit.analysis.policy.conformance import policy_world as world
 
 CIDRS = {name: IPv6Network(f"fd00:{number}::/64") for number, name in enumerate(world.REGIONS, 1)}
