@@ -77,7 +77,7 @@ class LabSpec:
 
     def health_error(self, lab):
         """Wait until the lab is healthy. Return "", or the condition that does not hold after `RECOVERY_TIMEOUT`."""
-        from meshproof.lab.faults.control import LabControl, wait_for
+        from meshproof.lab.faults.admin import RunningLabAdmin, wait_for
         from meshproof.lab.faults.model import FaultError
         from meshproof.lab.faults.steps.database_client import database_health_error
 
@@ -86,10 +86,10 @@ class LabSpec:
         try:
             # After the last test, the fixture `home` has already ended.
             with mock.patch.dict(os.environ, MESHPROOF_HOME=str(lab.folder.path.parents[1])):
-                control = LabControl(lab.state.name)
-                control.wait_healthy(RECOVERY_TIMEOUT)
+                admin = RunningLabAdmin(lab.state.name)
+                admin.wait_healthy(RECOVERY_TIMEOUT)
                 if self.database:
-                    wait_for(lambda: not database_health_error(control), RECOVERY_TIMEOUT, "a healthy database")
+                    wait_for(lambda: not database_health_error(admin), RECOVERY_TIMEOUT, "a healthy database")
         except (FaultError, ProvisionError) as error:
             return str(error)
         return ""

@@ -7,7 +7,7 @@ from typing import Any
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.lab.faults.expectations import DATABASE_POD_DOWN, REMOTE_DNS
-from meshproof.lab.faults.model import Confirm, Control, Create, Delete, Fault, NftFilter, Patch, Step
+from meshproof.lab.faults.model import Confirm, Create, Delete, Fault, LabAdmin, NftFilter, Patch, Step
 from meshproof.lab.faults.steps.cloud import add_rule
 from meshproof.lab.faults.steps.database import stateful_set_path
 from meshproof.lab.faults.steps.database_client import pod_path
@@ -59,17 +59,17 @@ class EditCorefile:
     region: LabRegion
     change: CorefileEdit
 
-    def apply(self, control: Control) -> dict[str, Any]:
+    def apply(self, admin: LabAdmin) -> dict[str, Any]:
         """Write the Corefile and return the previous ConfigMap."""
         edit = EditObject(self.region.name, COREFILE, self._patch)
-        before: dict[str, Any] = SyncVolumes(self.region.name, _SERVERS, edit).apply(control)
+        before: dict[str, Any] = SyncVolumes(self.region.name, _SERVERS, edit).apply(admin)
         return before
 
-    def heal(self, control: Control, saved: dict[str, Any]) -> None:
+    def heal(self, admin: LabAdmin, saved: dict[str, Any]) -> None:
         """Restore the ConfigMap and replace the servers, whose caches hold the results of the fault."""
-        control.replace(self.region.name, COREFILE, saved)
-        for path in item_paths(control, self.region.name, _SERVERS):
-            control.delete(self.region.name, path)
+        admin.replace(self.region.name, COREFILE, saved)
+        for path in item_paths(admin, self.region.name, _SERVERS):
+            admin.delete(self.region.name, path)
 
     def _patch(self, config_map: dict[str, Any]) -> dict[str, Any]:
         return {"data": {"Corefile": self.change(config_map["data"]["Corefile"])}}
@@ -83,17 +83,17 @@ class Recreate:
     path: str
     spec: dict[str, Any]
 
-    def apply(self, control: Control) -> dict[str, Any]:
+    def apply(self, admin: LabAdmin) -> dict[str, Any]:
         """Recreate the object and return its previous content."""
         delete = Delete(self.region, self.path)
-        before = delete.apply(control)
-        delete.heal(control, before | {"spec": before["spec"] | self.spec})
+        before = delete.apply(admin)
+        delete.heal(admin, before | {"spec": before["spec"] | self.spec})
         return before
 
-    def heal(self, control: Control, saved: dict[str, Any]) -> None:
+    def heal(self, admin: LabAdmin, saved: dict[str, Any]) -> None:
         """Recreate the object with its previous content."""
-        control.delete(self.region, self.path)
-        Delete(self.region, self.path).heal(control, saved)
+        admin.delete(self.region, self.path)
+        Delete(self.region, self.path).heal(admin, saved)
 
 
 @dataclass(frozen=True)
@@ -103,16 +103,16 @@ class DropAtServer:
     region: LabRegion
     match: str
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Load the filter."""
-        pod = (control.get(self.region.name, _SERVERS) or {})["items"][0]
+        pod = (admin.get(self.region.name, _SERVERS) or {})["items"][0]
         node = next(node for node in self.region.nodes if node.name == pod["spec"]["nodeName"])
-        drop_on_node(node, self.match.replace("{pod}", pod["status"]["podIP"])).apply(control)
+        drop_on_node(node, self.match.replace("{pod}", pod["status"]["podIP"])).apply(admin)
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Delete the filter."""
         for node in self.region.nodes:
-            drop_on_node(node, "").heal(control, None)
+            drop_on_node(node, "").heal(admin, None)
 
 
 @dataclass(frozen=True)
@@ -121,16 +121,16 @@ class CutServerFromApi:
 
     region: LabRegion
 
-    def apply(self, control: Control) -> str:
+    def apply(self, admin: LabAdmin) -> str:
         """Load a filter in the pod, and return its API path."""
-        path = item_paths(control, self.region.name, _SERVERS)[0]
+        path = item_paths(admin, self.region.name, _SERVERS)[0]
         rule = f"ip saddr {self.region.plan.service_cidr[1]} counter drop"
-        NftFilter(f"{self.region.name}/kube-system/{path.rpartition('/')[2]}", chain("input", rule)).apply(control)
+        NftFilter(f"{self.region.name}/kube-system/{path.rpartition('/')[2]}", chain("input", rule)).apply(admin)
         return path
 
-    def heal(self, control: Control, saved: str) -> None:
+    def heal(self, admin: LabAdmin, saved: str) -> None:
         """Replace the pod, whose client would back off for up to a minute."""
-        control.delete(self.region.name, saved)
+        admin.delete(self.region.name, saved)
 
 
 def _zone(region: LabRegion) -> str:
@@ -187,7 +187,7 @@ else:
 def _query_returns(source: LabRegion, name: str, predicate: Callable[[str], bool], *, tcp: bool = False) -> Confirm:
     """Confirm the result of an A query from a pod in `source` to its cluster's DNS."""
     argv = python(_QUERY_SCRIPT, str(source.plan.dns_address), name, "tcp" if tcp else "udp")
-    return lambda control: predicate(control.run(f"{source.name}/cockroachdb-0", argv).out.strip())
+    return lambda admin: predicate(admin.run(f"{source.name}/cockroachdb-0", argv).out.strip())
 
 
 def _unresolved(source: LabRegion, name: str) -> Confirm:
@@ -201,7 +201,7 @@ def _resolves(source: LabRegion, name: str) -> Confirm:
 def _reload_failed(region: LabRegion) -> Confirm:
     grep = "grep -Eq 'reload failed|parse failed' /var/log/pods/kube-system_coredns-*/coredns/*.log"
     logged = [command_succeeds(node_location(node), in_node(node, "sh", "-c", grep)) for node in region.nodes]
-    return lambda control: any(confirm(control) for confirm in logged)
+    return lambda admin: any(confirm(admin) for confirm in logged)
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
@@ -215,7 +215,7 @@ def _fault(
     summary: str,
     requirement: str,
     *steps: Step,
-    confirm: Confirm = lambda _control: True,
+    confirm: Confirm = lambda _admin: True,
     follows: Iterable[str] = (),
     layer: Layer = Layer.DNS,
 ) -> Fault:
@@ -472,8 +472,8 @@ def _real_clients(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _server_keeps_restarting(region: LabRegion) -> Confirm:
-    def confirm(control: Control) -> bool:
-        pods = (control.get(region.name, _SERVERS) or {})["items"]
+    def confirm(admin: LabAdmin) -> bool:
+        pods = (admin.get(region.name, _SERVERS) or {})["items"]
         containers = (container for pod in pods for container in pod["status"].get("containerStatuses", ()))
         return any(container["restartCount"] > 1 and not container["ready"] for container in containers)
 

@@ -7,7 +7,7 @@ from ipaddress import IPv4Network
 from random import Random
 
 from meshproof.analysis.trace import Hop
-from meshproof.lab.faults.model import Control, Fault, NftFilter, Step
+from meshproof.lab.faults.model import Fault, LabAdmin, NftFilter, Step
 from meshproof.lab.faults.steps.cloud import router_location
 from meshproof.lab.faults.steps.database_client import pod_location
 from meshproof.lab.faults.steps.node import RunProcess, chain, ip_add, node_location, python
@@ -96,7 +96,7 @@ class _Choice:
 
     def fault(self) -> Fault:
         """Return the fault, with a listener for its confirmation."""
-        echo = RunProcess(self._pod(self.target), lambda _control: python(_ECHO, str(self._port)))
+        echo = RunProcess(self._pod(self.target), lambda _admin: python(_ECHO, str(self._port)))
         flow = f"{self.protocol} {self._ports} from {self.source.name} to {self.target.name}"
         region, pod = self._node.region, self._location.rpartition("/")[2]
         place = PodRef(region, pod) if self._in_pod else NodeRef(region, self._node.name)
@@ -187,12 +187,12 @@ class _Choice:
         }
         return " ".join((*matches, statements[self.action]))
 
-    def _confirm(self, control: Control) -> bool:
+    def _confirm(self, admin: LabAdmin) -> bool:
         """Return whether the fault is in effect: the listener answers its own pod, but not always the source."""
         client, server = self._pod(self.source), self._pod(self.target)
-        address = control.run(server, ["hostname", "-I"]).out.split()[0]
+        address = admin.run(server, ["hostname", "-I"]).out.split()[0]
         count = python(_COUNT_FAILURES, self.protocol, address, str(self._port))
-        return int(control.run(server, count).out) == 0 and int(control.run(client, count).out) >= 2
+        return int(admin.run(server, count).out) == 0 and int(admin.run(client, count).out) >= 2
 
 
 def _as_range(block: IPv4Network) -> str:

@@ -11,8 +11,8 @@ from typing import Any
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.objects import KubeObject, is_ready
-from meshproof.lab.faults.control import COMMAND_TIMEOUT, wait_for
-from meshproof.lab.faults.model import Confirm, Control, Create, Fault, FaultError, NftFilter, Step
+from meshproof.lab.faults.admin import COMMAND_TIMEOUT, wait_for
+from meshproof.lab.faults.model import Confirm, Create, Fault, FaultError, LabAdmin, NftFilter, Step
 from meshproof.lab.faults.steps.calico import create_policy, disable_session
 from meshproof.lab.faults.steps.cloud import router_location
 from meshproof.lab.faults.steps.database_client import has_failed_over, pod_path
@@ -165,49 +165,49 @@ class BreakWorkload:
         """The region of the node."""
         return self.node.region
 
-    def apply(self, control: Control) -> KubeObject:
+    def apply(self, admin: LabAdmin) -> KubeObject:
         """Make the change, and return the previous object."""
-        before = self._read(control)
+        before = self._read(admin)
         after = deepcopy(before)
         self.breakage.change(after["spec"])
         if "strategy" in after["spec"]:  # a rolling update would keep the old pods
             after["spec"]["strategy"] = {"type": "Recreate"}
         else:
             after["spec"]["updateStrategy"] = {"type": "OnDelete"}
-        self._replace(control, after)
+        self._replace(admin, after)
         return before
 
-    def heal(self, control: Control, saved: KubeObject) -> None:
+    def heal(self, admin: LabAdmin, saved: KubeObject) -> None:
         """Restore the workload."""
-        self._replace(control, saved)
+        self._replace(admin, saved)
 
-    def has_effect(self, control: Control) -> bool:
+    def has_effect(self, admin: LabAdmin) -> bool:
         """Confirm that the old pods are gone, and that a new one is in the state."""
-        pods = (control.get(self.region, self._pods(control)) or {})["items"]
+        pods = (admin.get(self.region, self._pods(admin)) or {})["items"]
         if not self.breakage.shown_by:
             return not pods
         if any(pod["metadata"].get("deletionTimestamp") for pod in pods):
             return False
         return any(self.breakage.shown_by in str(pod["status"]) for pod in pods if not is_ready(pod))
 
-    def _replace(self, control: Control, workload: KubeObject) -> None:
-        control.replace(self.region, self.workload.path, workload)
+    def _replace(self, admin: LabAdmin, workload: KubeObject) -> None:
+        admin.replace(self.region, self.workload.path, workload)
         if self.workload.resource == "deployments":
             return
-        wait_for(lambda: _is_observed(self._read(control)), COMMAND_TIMEOUT, f"the controller of {self.workload.name}")
-        for pod in (control.get(self.region, self._pods(control)) or {})["items"]:
+        wait_for(lambda: _is_observed(self._read(admin)), COMMAND_TIMEOUT, f"the controller of {self.workload.name}")
+        for pod in (admin.get(self.region, self._pods(admin)) or {})["items"]:
             if pod["spec"].get("nodeName") in (None, self.node.name):
-                control.delete(
+                admin.delete(
                     self.region, f"/api/v1/namespaces/{self.workload.namespace}/pods/{pod['metadata']['name']}"
                 )
 
-    def _read(self, control: Control) -> KubeObject:
-        if workload := control.get(self.region, self.workload.path):
+    def _read(self, admin: LabAdmin) -> KubeObject:
+        if workload := admin.get(self.region, self.workload.path):
             return workload
         raise FaultError(f"{self.region}: {self.workload.path} not found")
 
-    def _pods(self, control: Control) -> str:
-        labels = self._read(control)["spec"]["selector"]["matchLabels"]
+    def _pods(self, admin: LabAdmin) -> str:
+        labels = self._read(admin)["spec"]["selector"]["matchLabels"]
         selector = ",".join(f"{key}%3D{value}" for key, value in labels.items())
         return f"/api/v1/namespaces/{self.workload.namespace}/pods?labelSelector={selector}"
 

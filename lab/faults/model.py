@@ -35,7 +35,7 @@ class CommandOutput:
     err: str
 
 
-class Control(Protocol):
+class LabAdmin(Protocol):
     """Administrative access to a lab's nodes and Kubernetes APIs.
 
     A location is "REGION/NAME", as in `meshproof lab exec`: a node, a pod, or "REGION/vpc" for the VPC router. Commands
@@ -81,11 +81,11 @@ class Control(Protocol):
 class Step(Protocol):
     """One reversible change to a lab. Its attribute `node`, `location` or `region`, if any, says where."""
 
-    def apply(self, control: Control) -> Any:
+    def apply(self, admin: LabAdmin) -> Any:
         """Make the change and return the state that `heal` needs. Raises `FaultError` if the change is rejected."""
         ...
 
-    def heal(self, control: Control, saved: Any) -> None:
+    def heal(self, admin: LabAdmin, saved: Any) -> None:
         """Revert a completed `apply`, given its return value."""
         ...
 
@@ -98,19 +98,19 @@ class Patch:
     path: str
     patch: dict[str, Any]
 
-    def apply(self, control: Control) -> dict[str, Any]:
+    def apply(self, admin: LabAdmin) -> dict[str, Any]:
         """Patch the object and return its previous content."""
-        before = control.get(self.region, self.path)
+        before = admin.get(self.region, self.path)
         if before is None:
             raise FaultError(f"{self.region}: cannot patch {self.path}: not found")
-        control.patch(self.region, self.path, self.patch)
-        if not _contains(control.get(self.region, self.path), self.patch):
+        admin.patch(self.region, self.path, self.patch)
+        if not _contains(admin.get(self.region, self.path), self.patch):
             raise FaultError(f"{self.region}: {self.path} does not reflect the patch {self.patch}")
         return before
 
-    def heal(self, control: Control, saved: dict[str, Any]) -> None:
+    def heal(self, admin: LabAdmin, saved: dict[str, Any]) -> None:
         """Restore the object."""
-        control.replace(self.region, self.path, saved)
+        admin.replace(self.region, self.path, saved)
 
 
 def _contains(value: Any, patch: Any) -> bool:
@@ -130,13 +130,13 @@ class Create:
     collection: str
     manifest: dict[str, Any]
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Create the object."""
-        control.create(self.region, self.collection, self.manifest)
+        admin.create(self.region, self.collection, self.manifest)
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Delete the object."""
-        control.delete(self.region, f"{self.collection}/{self.manifest['metadata']['name']}")
+        admin.delete(self.region, f"{self.collection}/{self.manifest['metadata']['name']}")
 
 
 @dataclass(frozen=True)
@@ -146,17 +146,17 @@ class Delete:
     region: str
     path: str
 
-    def apply(self, control: Control) -> dict[str, Any]:
+    def apply(self, admin: LabAdmin) -> dict[str, Any]:
         """Delete the object and return it."""
-        before = control.get(self.region, self.path)
+        before = admin.get(self.region, self.path)
         if before is None:
             raise FaultError(f"{self.region}: cannot delete {self.path}: not found")
-        control.delete(self.region, self.path)
+        admin.delete(self.region, self.path)
         return before
 
-    def heal(self, control: Control, saved: dict[str, Any]) -> None:
+    def heal(self, admin: LabAdmin, saved: dict[str, Any]) -> None:
         """Recreate the object without its status and server-set metadata, unless a controller has done so."""
-        if control.get(self.region, self.path):
+        if admin.get(self.region, self.path):
             return
         manifest = {key: value for key, value in saved.items() if key != "status"}
         manifest["metadata"] = {
@@ -164,7 +164,7 @@ class Delete:
             for key, value in saved["metadata"].items()
             if key in ("name", "namespace", "labels", "annotations")
         }
-        control.create(self.region, self.path.rpartition("/")[0], manifest)
+        admin.create(self.region, self.path.rpartition("/")[0], manifest)
 
 
 @dataclass(frozen=True)
@@ -174,14 +174,14 @@ class NftFilter:
     location: str
     body: str
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Load the table."""
         ruleset = f"table {' '.join(PLANTED_TABLE)} {{\n{self.body}\n}}\n"
-        control.run(self.location, ["nft", "-f", "-"], text=ruleset)
+        admin.run(self.location, ["nft", "-f", "-"], text=ruleset)
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Delete the table if it exists."""
-        control.run(self.location, ["nft", "delete", "table", *PLANTED_TABLE], check=False)
+        admin.run(self.location, ["nft", "delete", "table", *PLANTED_TABLE], check=False)
 
 
 @dataclass(frozen=True)
@@ -192,16 +192,16 @@ class RunCommand:
     inject: tuple[str, ...]
     revert: tuple[str, ...]
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Run `inject`."""
-        control.run(self.location, self.inject)
+        admin.run(self.location, self.inject)
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Run `revert`, ignoring its exit code."""
-        control.run(self.location, self.revert, check=False)
+        admin.run(self.location, self.revert, check=False)
 
 
-Confirm = Callable[[Control], bool]
+Confirm = Callable[[LabAdmin], bool]
 """Returns True once a fault has taken effect. Must not use the suite's probes."""
 
 
@@ -234,7 +234,7 @@ class Fault:
     layer: Layer
     requirement: str
     steps: tuple[Step, ...]
-    confirm: Confirm = lambda _control: True
+    confirm: Confirm = lambda _admin: True
     follows: frozenset[str] = field(default_factory=frozenset)
     database: bool = False
     place: str = ""
@@ -308,7 +308,7 @@ def together(*faults: Fault) -> Fault:
         layer=faults[0].layer,
         requirement=faults[0].requirement,
         steps=tuple(step for fault in faults for step in fault.steps),
-        confirm=lambda control: all(fault.confirm(control) for fault in faults),
+        confirm=lambda admin: all(fault.confirm(admin) for fault in faults),
         follows=frozenset(name for fault in faults for name in (fault.requirement, *fault.follows)),
         database=any(fault.database for fault in faults),
         options=tuple(option for fault in faults for option in fault.options),
@@ -322,9 +322,9 @@ def together(*faults: Fault) -> Fault:
 class PlantedFault:
     """Applies a fault and tracks its completed steps, so that they can be reverted even if a later step fails."""
 
-    def __init__(self, fault: Fault, control: Control) -> None:
+    def __init__(self, fault: Fault, admin: LabAdmin) -> None:
         self.fault = fault
-        self._control = control
+        self._admin = admin
         self._applied: list[tuple[Step, Any]] = []
 
     def apply(self) -> None:
@@ -334,7 +334,7 @@ class PlantedFault:
             FaultError: a step failed. `heal` reverts the earlier steps, but not the failed one.
         """
         for step in self.fault.steps:
-            self._applied.append((step, step.apply(self._control)))
+            self._applied.append((step, step.apply(self._admin)))
 
     def heal(self) -> None:
         """Revert the applied steps in reverse order, then raise `FaultError` if any of them failed."""
@@ -342,7 +342,7 @@ class PlantedFault:
         while self._applied:
             step, saved = self._applied[-1]
             try:
-                step.heal(self._control, saved)
+                step.heal(self._admin, saved)
             except FaultError as error:
                 errors.append(str(error))
             self._applied.pop()  # last, so that an interrupted step is reverted again

@@ -17,7 +17,7 @@ from meshproof.concurrency import map_concurrently
 from meshproof.kube.transport import Transport
 from meshproof.lab import state
 from meshproof.lab.access import LabAccess, environment
-from meshproof.lab.faults.control import LabControl
+from meshproof.lab.faults.admin import RunningLabAdmin
 from meshproof.lab.faults.model import FaultError
 from meshproof.lab.faults.steps.database_client import call_patroni, run_sql
 from meshproof.lab.faults.steps.node import node_is_not_ready, node_path, python, start_process, stop_process
@@ -115,28 +115,26 @@ class LabHealth:
 class Reference:
     """Measures `LabHealth`. It finds its pods while the lab is healthy, and then needs no API server to enter them."""
 
-    def __init__(self, control: LabControl) -> None:
-        self._control = control
-        access = LabAccess(state.find_lab(control.topology.name))
+    def __init__(self, admin: RunningLabAdmin) -> None:
+        self._admin = admin
+        access = LabAccess(state.find_lab(admin.topology.name))
         self._entries = {
-            node: access.command(_pod_location(node), (), network_only=True) for node in control.topology.nodes
+            node: access.command(_pod_location(node), (), network_only=True) for node in admin.topology.nodes
         }
-        self._addresses = [
-            control.run(_pod_location(node), ["hostname", "-I"]).out.split()[0] for node in self._entries
-        ]
+        self._addresses = [admin.run(_pod_location(node), ["hostname", "-I"]).out.split()[0] for node in self._entries]
 
     @contextmanager
     def listening(self) -> Iterator[None]:
         """Run the echo servers during a block."""
         with ExitStack() as cleanup:
             for node in self._entries:
-                pid = start_process(self._control, _pod_location(node), python(_ECHO, str(ECHO_PORT)))
-                cleanup.callback(stop_process, self._control, pid)
+                pid = start_process(self._admin, _pod_location(node), python(_ECHO, str(ECHO_PORT)))
+                cleanup.callback(stop_process, self._admin, pid)
             yield
 
     def measure(self) -> LabHealth:
         """Return the present state, after about `TIMEOUT` for each of its three stages."""
-        regions = self._control.topology.regions
+        regions = self._admin.topology.regions
         results = [result for _, result in map_concurrently(self._send_from, self._entries)]
         lists_nodes = partial(self._succeeds, method="GET", path="/api/v1/nodes")
         answering = [region for region, answers in map_concurrently(lists_nodes, regions) if answers]
@@ -156,7 +154,7 @@ class Reference:
         )
 
     def _send_from(self, node: LabNode) -> list[bool]:
-        plan, database = self._control.plan, database_of(self._control.plan)
+        plan, database = self._admin.plan, database_of(self._admin.plan)
         names = [database.pod_fqdn(region.name, f"{database.service}-0") for region in plan.regions]
         resolver = str(plan.region(node.region).dns_address)
         arguments = json.dumps([self._addresses, ECHO_PORT, resolver, names, TIMEOUT.total_seconds()])
@@ -172,7 +170,7 @@ class Reference:
         return self._succeeds(region, "POST", PODS, pause_pod(region.nodes[0], "reference"))
 
     def _succeeds(self, region: LabRegion, method: str, path: str, body: object = None) -> bool:
-        transport = Transport(str(self._control.folder.admin_kubeconfig), region.name)
+        transport = Transport(str(self._admin.folder.admin_kubeconfig), region.name)
         query = {"dryRun": "All"} if body else {}
         try:
             return transport.request(method, path, query, body, timeout=TIMEOUT.total_seconds()).status < 300
@@ -190,7 +188,7 @@ class Reference:
         views = 0
         for region in regions:
             with suppress(FaultError):  # it has no pod
-                members = call_patroni(self._control, region.name, "/cluster").get("members", ())
+                members = call_patroni(self._admin, region.name, "/cluster").get("members", ())
                 views += bool(members)
                 votes.update(member["name"] for member in members if member.get("state") in ("running", "streaming"))
         # A member that is cut off keeps its last list.
@@ -200,17 +198,17 @@ class Reference:
 
     def _answers_query(self, region: str) -> bool:
         with suppress(FaultError):
-            return run_sql(self._control, region, "SELECT 1", check=False).code == 0
+            return run_sql(self._admin, region, "SELECT 1", check=False).code == 0
         return False
 
     def _is_not_ready(self, node: LabNode) -> bool:
         with suppress(FaultError):
-            return node_is_not_ready(node)(self._control)
+            return node_is_not_ready(node)(self._admin)
         return False
 
     def _is_ready(self) -> bool:
         with suppress(FaultError):
-            self._control.wait_healthy(TIMEOUT)
+            self._admin.wait_healthy(TIMEOUT)
             return True
         return False
 

@@ -14,7 +14,7 @@ from meshproof.analysis.scope import mesh_namespaces
 from meshproof.kube.availability import workload_of
 from meshproof.kube.labels import OWNED
 from meshproof.kube.objects import KubeObject
-from meshproof.lab.faults.model import Control, Delete, NftFilter, Step
+from meshproof.lab.faults.model import Delete, LabAdmin, NftFilter, Step
 from meshproof.lab.faults.steps.admission import OBSTRUCTIONS
 from meshproof.lab.faults.steps.node import (
     DeviceDown,
@@ -68,34 +68,34 @@ class Failure:
     in_pod: bool = False
 
 
-def list_failures(control: Control, region: LabRegion) -> list[Failure]:
+def list_failures(admin: LabAdmin, region: LabRegion) -> list[Failure]:
     """Return the failures of a healthy region, sorted by name. Raises FaultError."""
-    pods = _items(control, region.name, f"/api/v1/pods?labelSelector=!{OWNED}")
-    failures = [*_deletions(control, region), *_obstructions(region)]
+    pods = _items(admin, region.name, f"/api/v1/pods?labelSelector=!{OWNED}")
+    failures = [*_deletions(admin, region), *_obstructions(region)]
     # The name of such a workload identifies its pod.
     single_pods = {workload for workload, count in Counter(map(workload_of, pods)).items() if count == 1}
     for node in region.nodes:
         own = [pod for pod in pods if pod["spec"].get("nodeName") == node.name]
-        failures += _frozen_processes(control, node, own, single_pods)
-        failures += _closed_ports(control, node, node_location(node), node.alias, (node.name,))
-        failures += _of_network(control, node)
+        failures += _frozen_processes(admin, node, own, single_pods)
+        failures += _closed_ports(admin, node, node_location(node), node.alias, (node.name,))
+        failures += _of_network(admin, node)
         for pod in own:
             if not pod["spec"].get("hostNetwork"):
                 namespace, name = pod["metadata"]["namespace"], pod["metadata"]["name"]
                 label, names = f"{workload_of(pod)}-{node.alias}", (node.name, name, pod["status"]["podIP"])
-                failures += _closed_ports(control, node, f"{region.name}/{namespace}/{name}", label, names)
+                failures += _closed_ports(admin, node, f"{region.name}/{namespace}/{name}", label, names)
     return sorted({failure.name: failure for failure in failures}.values(), key=lambda failure: failure.name)
 
 
 def _frozen_processes(
-    control: Control, node: LabNode, pods: list[KubeObject], single_pods: set[str]
+    admin: LabAdmin, node: LabNode, pods: list[KubeObject], single_pods: set[str]
 ) -> Iterator[Failure]:
     # The kubelet knows a static pod by its hash, and not by the UID of its mirror.
     by_uid = {
         pod["metadata"].get("annotations", {}).get("kubernetes.io/config.hash", pod["metadata"]["uid"]): pod
         for pod in pods
     }
-    for line in control.run(node_location(node), in_node(node, "sh", "-c", _PROCESSES)).out.splitlines():
+    for line in admin.run(node_location(node), in_node(node, "sh", "-c", _PROCESSES)).out.splitlines():
         program, _, uid = line.partition(" ")
         if not program or program in _HELPERS:
             continue
@@ -111,10 +111,10 @@ def _frozen_processes(
 
 
 def _closed_ports(
-    control: Control, node: LabNode, location: str, label: str, names: tuple[str, ...]
+    admin: LabAdmin, node: LabNode, location: str, label: str, names: tuple[str, ...]
 ) -> Iterator[Failure]:
     in_pod = location != node_location(node)
-    for line in control.run(location, ["ss", "--no-header", "--listening", "--numeric", "-tu"]).out.splitlines():
+    for line in admin.run(location, ["ss", "--no-header", "--listening", "--numeric", "-tu"]).out.splitlines():
         protocol, _, _, _, local, *_ = line.split()
         address, _, port = local.rpartition(":")
         if address.startswith(("127.", "[::1]")):
@@ -125,13 +125,13 @@ def _closed_ports(
             yield Failure(f"{verb}-{protocol}-{port}-{label}", node.region, (step,), names, in_pod=in_pod)
 
 
-def _of_network(control: Control, node: LabNode) -> Iterator[Failure]:
+def _of_network(admin: LabAdmin, node: LabNode) -> Iterator[Failure]:
     location = node_location(node)
     steps: dict[str, Step] = {}
     for protocol, (hook, device) in product(PROTOCOLS, (("input", "iifname"), ("output", "oifname"))):
         rule = f'{device} != "lo" meta l4proto {protocol} drop'
         steps[f"drop-{protocol}-{hook}"] = NftFilter(location, chain(hook, rule))
-    for link in json.loads(control.run(location, ["ip", "-j", "link"]).out):
+    for link in json.loads(admin.run(location, ["ip", "-j", "link"]).out):
         device = link["ifname"]
         if link["operstate"] == "DOWN" or device == "lo" or device.startswith(("cali", "lxc")):  # of a single pod
             continue
@@ -144,19 +144,19 @@ def _of_network(control: Control, node: LabNode) -> Iterator[Failure]:
         yield Failure(f"{name.replace('_', '-')}-{node.alias}", node.region, (step,), (node.name,))
 
 
-def _deletions(control: Control, region: LabRegion) -> Iterator[Failure]:
+def _deletions(admin: LabAdmin, region: LabRegion) -> Iterator[Failure]:
     collections = [
         (group, resource, f"{group}/namespaces/{namespace}/{resource}")
-        for namespace in sorted(mesh_namespaces(control.plan, region.name))
+        for namespace in sorted(mesh_namespaces(admin.plan, region.name))
         for group, resources in _NAMESPACED.items()
         for resource in resources
     ]
     for group in _CNI_GROUPS:
-        served = (control.get(region.name, group) or {}).get("resources", ())
+        served = (admin.get(region.name, group) or {}).get("resources", ())
         resources = (resource["name"] for resource in served if "/" not in resource["name"])
         collections += ((group, name, f"{group}/{name}") for name in resources if not _ALLOCATIONS.search(name))
     for group, resource, collection in collections:
-        for item in _items(control, region.name, collection):
+        for item in _items(admin, region.name, collection):
             name, namespace = item["metadata"]["name"], item["metadata"].get("namespace")
             if _NOT_OF_THE_MESH.search(name) or item["metadata"].get("ownerReferences"):
                 continue
@@ -174,5 +174,5 @@ def _obstructions(region: LabRegion) -> Iterator[Failure]:
         yield Failure(f"{name}-young-nodes", region.name, (*map(RegisterAgain, region.nodes), *steps), (name,))
 
 
-def _items(control: Control, region: str, collection: str) -> list[KubeObject]:
-    return list((control.get(region, collection) or {}).get("items") or ())
+def _items(admin: LabAdmin, region: str, collection: str) -> list[KubeObject]:
+    return list((admin.get(region, collection) or {}).get("items") or ())

@@ -58,7 +58,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
             "failover is disabled on all standbys",
             requirement,
             TagStandbys(lambda _primary: {"nofailover": True}),
-            confirm=lambda control: member_tags(control, "nofailover").count(True) == 2,
+            confirm=lambda admin: member_tags(admin, "nofailover").count(True) == 2,
         )
     yield database_fault(
         "database-acknowledges-unwritten",

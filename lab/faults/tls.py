@@ -9,7 +9,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from meshproof.analysis.formation.certificate_names import planned_sans
 from meshproof.analysis.formation.members import database_of
 from meshproof.lab.faults.expectations import SQL_WRITES, ids
-from meshproof.lab.faults.model import Control, Delete, Fault, Step
+from meshproof.lab.faults.model import Delete, Fault, LabAdmin, Step
 from meshproof.lab.faults.steps.database import (
     HBA_FILE,
     RELOAD,
@@ -31,7 +31,7 @@ from meshproof.lab.topology import LabRegion, LabTopology
 from meshproof.model.layer import Layer
 from meshproof.model.plan import DatabasePlan
 
-Issuer = Callable[[Control], IssuedCertificate]
+Issuer = Callable[[LabAdmin], IssuedCertificate]
 
 _LOGIN_FAILS = ids("DB-FORM", 1, 2, 3, 9, 10, 11, 14, 18, 22) | SQL_WRITES
 """Affected when root cannot log in to the database in one region."""
@@ -97,13 +97,13 @@ def _certificates(lab: LabTopology) -> Iterator[Fault]:
     )
 
 
-def _node_pair(issuer: Issuer, _old: SecretData, control: Control) -> SecretData:
-    issued = issuer(control)
+def _node_pair(issuer: Issuer, _old: SecretData, admin: LabAdmin) -> SecretData:
+    issued = issuer(admin)
     return {"node.crt": issued.certificate, "node.key": issued.key}
 
 
-def _console_certificate(issuer: Issuer, _old: SecretData, control: Control) -> SecretData:
-    return {"ui.crt": issuer(control).certificate}
+def _console_certificate(issuer: Issuer, _old: SecretData, admin: LabAdmin) -> SecretData:
+    return {"ui.crt": issuer(admin).certificate}
 
 
 _SERVED = "/cockroach/cockroach-data/served"
@@ -116,8 +116,8 @@ def serve_certificate(region: LabRegion, issuer: Issuer) -> tuple[Step, ...]:
     inject = (f"ALTER SYSTEM SET {setting} = '{value}'" for setting, value in settings.items())
     revert = (f"ALTER SYSTEM RESET {setting}" for setting in settings)
     return (
-        WriteMemberFile(region.name, f"{_SERVED}.key", lambda control, _old: issued(control).key.decode()),
-        WriteMemberFile(region.name, f"{_SERVED}.crt", lambda control, _old: issued(control).certificate.decode()),
+        WriteMemberFile(region.name, f"{_SERVED}.key", lambda admin, _old: issued(admin).key.decode()),
+        WriteMemberFile(region.name, f"{_SERVED}.crt", lambda admin, _old: issued(admin).certificate.decode()),
         RunSql(region.name, (*inject, RELOAD), (*revert, RELOAD)),
     )
 
@@ -128,7 +128,7 @@ def _keys(lab: LabTopology) -> Iterator[Fault]:
 
     def add_key(secret: str, key: str, file: str) -> EditSecret:
         path = _secret_path(plan, first, secret)
-        return EditSecret(first.name, path, lambda _old, control: {key: (control.pki / "database" / file).read_bytes()})
+        return EditSecret(first.name, path, lambda _old, admin: {key: (admin.pki / "database" / file).read_bytes()})
 
     yield database_fault(
         "tls-ca-key-in-secret",

@@ -18,8 +18,8 @@ from typing import Protocol
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.labels import RUN
 from meshproof.lab.cluster.manifests import kube_object
-from meshproof.lab.faults.control import LabControl
-from meshproof.lab.faults.model import Control, FaultError
+from meshproof.lab.faults.admin import RunningLabAdmin
+from meshproof.lab.faults.model import FaultError, LabAdmin
 from meshproof.lab.faults.steps.node import in_node, node_location
 from meshproof.lab.faults.steps.objects import CNI_AGENTS
 from meshproof.lab.in_use.tenants import SHOP, WEB, has_tenants, idle_pod_spec, require_simulated_cni
@@ -46,7 +46,7 @@ _KILL_API_SERVER = "kill -KILL $(grep -lsx kube-apiserver /proc/[0-9]*/comm | cu
 class Action(Protocol):
     """An ordinary change to a cluster, from which it recovers by itself."""
 
-    def apply(self, control: Control, region: LabRegion, random: Random) -> str:
+    def apply(self, admin: LabAdmin, region: LabRegion, random: Random) -> str:
         """Start the change and describe it. Raises FaultError if it is not possible now."""
 
 
@@ -56,15 +56,15 @@ class Evict:
 
     selector: str
 
-    def apply(self, control: Control, region: LabRegion, random: Random) -> str:
+    def apply(self, admin: LabAdmin, region: LabRegion, random: Random) -> str:
         """Use the Eviction API, as a drain does."""
-        pods = (control.get(region.name, f"/api/v1/pods?labelSelector={self.selector}") or {})["items"]
+        pods = (admin.get(region.name, f"/api/v1/pods?labelSelector={self.selector}") or {})["items"]
         ready = [pod["metadata"] for pod in pods if is_ready(pod) and "deletionTimestamp" not in pod["metadata"]]
         if not ready:
             raise FaultError(f"no Ready pod matches {self.selector}")
         pod = random.choice(ready)
         eviction = kube_object("policy/v1", "Eviction", pod["name"], pod["namespace"])
-        control.create(region.name, f"/api/v1/namespaces/{pod['namespace']}/pods/{pod['name']}/eviction", eviction)
+        admin.create(region.name, f"/api/v1/namespaces/{pod['namespace']}/pods/{pod['name']}/eviction", eviction)
         return f"evicted pod {pod['namespace']}/{pod['name']}"
 
 
@@ -74,10 +74,10 @@ class RollOut:
 
     path: str
 
-    def apply(self, control: Control, region: LabRegion, random: Random) -> str:
+    def apply(self, admin: LabAdmin, region: LabRegion, random: Random) -> str:
         """Annotate the pod template, as `kubectl rollout restart` does."""
         annotations = {"kubectl.kubernetes.io/restartedAt": datetime.now(UTC).isoformat()}
-        control.patch(region.name, self.path, {"spec": {"template": {"metadata": {"annotations": annotations}}}})
+        admin.patch(region.name, self.path, {"spec": {"template": {"metadata": {"annotations": annotations}}}})
         return f"started a rollout of {self.path.partition('/namespaces/')[2]}"
 
 
@@ -85,10 +85,10 @@ class RollOut:
 class RestartApiServer:
     """Restart a cluster's only API server."""
 
-    def apply(self, control: Control, region: LabRegion, random: Random) -> str:
+    def apply(self, admin: LabAdmin, region: LabRegion, random: Random) -> str:
         """Kill the API server in its node's PID namespace. The kubelet starts it again."""
         node = region.nodes[0]
-        control.run(node_location(node), in_node(node, "sh", "-c", _KILL_API_SERVER))
+        admin.run(node_location(node), in_node(node, "sh", "-c", _KILL_API_SERVER))
         return "restarted kube-apiserver"
 
 
@@ -96,15 +96,15 @@ class RestartApiServer:
 class ChurnClient:
     """Create or delete a pod that has the label of the database's clients."""
 
-    def apply(self, control: Control, region: LabRegion, random: Random) -> str:
+    def apply(self, admin: LabAdmin, region: LabRegion, random: Random) -> str:
         """Delete the pod if it exists, and otherwise create it."""
-        path = _client_path(control, region)
-        if control.get(region.name, path):
-            control.delete(region.name, path)
+        path = _client_path(admin, region)
+        if admin.get(region.name, path):
+            admin.delete(region.name, path)
             return f"deleted pod {_CLIENT_POD}"
-        role = (control.plan.policy or PolicyPlan()).role(CLIENT)
+        role = (admin.plan.policy or PolicyPlan()).role(CLIENT)
         pod = kube_object("v1", "Pod", _CLIENT_POD, labels={role.key: role.value}, spec=idle_pod_spec())
-        control.create(region.name, path.rpartition("/")[0], pod)
+        admin.create(region.name, path.rpartition("/")[0], pod)
         return f"created pod {_CLIENT_POD}"
 
 
@@ -148,7 +148,7 @@ def _rounds(topology: LabTopology, random: Random) -> Iterator[Event]:
 
 
 @contextmanager
-def random_events(control: LabControl, seed: str) -> Iterator[list[str]]:
+def random_events(admin: RunningLabAdmin, seed: str) -> Iterator[list[str]]:
     """Cause the events of a seed during the block. Rollouts may still be in progress afterwards.
 
     Yields:
@@ -157,8 +157,8 @@ def random_events(control: LabControl, seed: str) -> Iterator[list[str]]:
     Raises:
         FaultError: the lab has another CNI, or an API server is down at the start or stays down at the end.
     """
-    require_simulated_cni(control.topology)
-    runner = _EventRunner(control, seed)
+    require_simulated_cni(admin.topology)
+    runner = _EventRunner(admin, seed)
     with ThreadPoolExecutor(1, thread_name_prefix="events") as thread:
         running = thread.submit(runner.run)
         try:
@@ -171,17 +171,17 @@ def random_events(control: LabControl, seed: str) -> Iterator[list[str]]:
 class _EventRunner:
     """Applies and logs one event at a time. One that has to wait postpones the following ones."""
 
-    def __init__(self, control: LabControl, seed: str) -> None:
+    def __init__(self, admin: RunningLabAdmin, seed: str) -> None:
         self.lines: list[str] = []
         self.stopped = threading.Event()
-        self._control = control
+        self._admin = admin
         self._seed = seed
-        self._skipped = () if has_tenants(control) else _ON_TENANTS
+        self._skipped = () if has_tenants(admin) else _ON_TENANTS
         self._started = time.monotonic()
 
     def run(self) -> None:
         previous = 0.0
-        for event in schedule(self._control.topology, self._seed):
+        for event in schedule(self._admin.topology, self._seed):
             if self.stopped.wait(event.at - previous):
                 break
             previous = event.at
@@ -197,7 +197,7 @@ class _EventRunner:
     def _apply(self, event: Event) -> str:
         try:
             return poll(
-                lambda: event.action.apply(self._control, event.region, Random(event.at)),  # noqa: S311
+                lambda: event.action.apply(self._admin, event.region, Random(event.at)),  # noqa: S311
                 within=RETRY_TIMEOUT,
                 transient=lambda error: isinstance(error, FaultError) and not self.stopped.is_set(),
             )
@@ -205,16 +205,16 @@ class _EventRunner:
             return f"skipped {event.action}: {error}"
 
     def _delete_clients(self) -> None:
-        for region in self._control.topology.regions:
-            self._control.delete(region.name, _client_path(self._control, region))
+        for region in self._admin.topology.regions:
+            self._admin.delete(region.name, _client_path(self._admin, region))
 
     def _log(self, region: LabRegion, what: str) -> None:
         now = datetime.now(UTC).isoformat(timespec="milliseconds")
         line = f"{now} seed {self._seed} +{time.monotonic() - self._started:.1f} s {region.name}: {what}"
         self.lines.append(line)
-        with (self._control.folder.logs / LOG).open("a") as log:
+        with (self._admin.folder.logs / LOG).open("a") as log:
             log.write(f"{line}\n")
 
 
-def _client_path(control: Control, region: LabRegion) -> str:
-    return f"/api/v1/namespaces/{database_of(control.plan).namespace(region.name)}/pods/{_CLIENT_POD}"
+def _client_path(admin: LabAdmin, region: LabRegion) -> str:
+    return f"/api/v1/namespaces/{database_of(admin.plan).namespace(region.name)}/pods/{_CLIENT_POD}"

@@ -10,7 +10,7 @@ from meshproof.lab.calico.policy import seed as calico
 from meshproof.lab.cilium.policy import seed as cilium
 from meshproof.lab.cluster.manifests import PAUSE_IMAGE, WorkloadSpec, deployment, kube_object, namespace, service
 from meshproof.lab.cluster.verifier import probe_policies
-from meshproof.lab.faults.control import LabControl, wait_for
+from meshproof.lab.faults.admin import RunningLabAdmin, wait_for
 from meshproof.lab.faults.model import FaultError
 from meshproof.lab.faults.steps.node import in_node, node_location
 from meshproof.lab.kube.objects import KubeObject
@@ -29,22 +29,22 @@ _PORT = 8080
 """The tenants' port. It is also one of the database, so that a port alone does not tell whose a policy is."""
 
 
-def add_tenants(control: LabControl) -> None:
+def add_tenants(admin: RunningLabAdmin) -> None:
     """Apply the `objects` in every region, and wait until the lab is healthy. Idempotent. Raises FaultError."""
-    _kubectl(control, "apply", "--server-side", "--force-conflicts", "--validate=false")
-    control.wait_healthy(SETTLE_TIMEOUT)
+    _kubectl(admin, "apply", "--server-side", "--force-conflicts", "--validate=false")
+    admin.wait_healthy(SETTLE_TIMEOUT)
 
 
-def remove_tenants(control: LabControl) -> None:
+def remove_tenants(admin: RunningLabAdmin) -> None:
     """Delete the `objects`, and wait until they are gone. Idempotent. Raises FaultError."""
-    _kubectl(control, "delete", "--ignore-not-found", "--wait=false")
-    wait_for(lambda: not has_tenants(control), SETTLE_TIMEOUT, "the deletion of the other teams' namespaces")
+    _kubectl(admin, "delete", "--ignore-not-found", "--wait=false")
+    wait_for(lambda: not has_tenants(admin), SETTLE_TIMEOUT, "the deletion of the other teams' namespaces")
 
 
-def has_tenants(control: LabControl) -> bool:
+def has_tenants(admin: RunningLabAdmin) -> bool:
     """Return whether any cluster has a namespace of another team. Raises FaultError."""
     paths = [f"/api/v1/namespaces/{name}" for name in (SHOP, ANALYTICS)]
-    return any(control.get(region.name, path) for region in control.plan.regions for path in paths)
+    return any(admin.get(region.name, path) for region in admin.plan.regions for path in paths)
 
 
 def require_simulated_cni(topology: LabTopology) -> None:
@@ -122,14 +122,14 @@ def _contradictory_cilium_policy() -> KubeObject:
     return kube_object("cilium.io/v2", "CiliumNetworkPolicy", "deny-and-allow", SHOP, spec=spec)
 
 
-def _kubectl(control: LabControl, *arguments: str) -> None:
+def _kubectl(admin: RunningLabAdmin, *arguments: str) -> None:
     """Run kubectl on the `objects` of every region."""
-    require_simulated_cni(control.topology)
+    require_simulated_cni(admin.topology)
 
     def run(region: LabRegion) -> None:
         node = region.nodes[0]
-        manifest = {"apiVersion": "v1", "kind": "List", "items": objects(control.topology, region)}
+        manifest = {"apiVersion": "v1", "kind": "List", "items": objects(admin.topology, region)}
         command = in_node(node, "kubectl", *arguments, "--filename=-")
-        control.run(node_location(node), command, text=json.dumps(manifest))
+        admin.run(node_location(node), command, text=json.dumps(manifest))
 
-    map_concurrently(run, control.topology.regions)
+    map_concurrently(run, admin.topology.regions)

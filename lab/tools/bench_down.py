@@ -12,8 +12,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from meshproof.lab.faults.control import LabControl, wait_for
-from meshproof.lab.faults.model import Control, Fault, FaultError, PlantedFault
+from meshproof.lab.faults.admin import RunningLabAdmin, wait_for
+from meshproof.lab.faults.model import Fault, FaultError, LabAdmin, PlantedFault
 from meshproof.lab.faults.steps.node import DeviceDown, drop_on_node, hang_process, node_is_not_ready, node_location
 from meshproof.lab.faults.steps.region import PowerOff
 from meshproof.lab.tools.bench_checkout import BenchError, Checkout
@@ -39,8 +39,8 @@ def measure_down(trees: Sequence[Checkout], lab: str, runs: int) -> Iterator[tup
     Raises:
         BenchError: a run had another exit code than expected, or the lab could not be changed.
     """
-    control, current = LabControl(lab), trees[-1]
-    region = control.topology.regions[0]
+    admin, current = RunningLabAdmin(lab), trees[-1]
+    region = admin.topology.regions[0]
     node = region.nodes[-1]
     cause = re.compile(rf"^(\S+) .*{node.name}.* not Ready", re.M)
     down = partial(Fault, layer=Layer.AVAILABILITY, requirement="NET-ADDR-013")
@@ -48,7 +48,7 @@ def measure_down(trees: Sequence[Checkout], lab: str, runs: int) -> Iterator[tup
     try:
         with (
             tempfile.TemporaryDirectory(prefix="meshproof-bench-") as scratch,
-            default_access(control, Path(scratch)) as access,
+            default_access(admin, Path(scratch)) as access,
         ):
 
             def run(tree: Checkout, exit_code: int) -> tuple[float, float]:
@@ -59,22 +59,20 @@ def measure_down(trees: Sequence[Checkout], lab: str, runs: int) -> Iterator[tup
             for tree in list(trees) * runs:
                 yield tree, {"down_healthy_s": run(tree, 0)[0]}
             closed_port = drop_on_node(node, f"tcp dport {KUBELET_PORT}", "input")
-            with _planted(down("closed-port", "a kubelet's port is dropped", steps=(closed_port,)), control):
+            with _planted(down("closed-port", "a kubelet's port is dropped", steps=(closed_port,)), admin):
                 for tree in list(trees) * runs:
                     yield tree, {"down_port_s": run(tree, 11)[0]}
             for tree in list(trees) * runs:
                 no_link = DeviceDown(node_location(node), "eth0")
-                with _planted(down("unplugged", "a worker is unplugged", steps=(no_link,)), control):
+                with _planted(down("unplugged", "a worker is unplugged", steps=(no_link,)), admin):
                     seconds = run(tree, 1)[0]
                 yield tree, {"down_unplugged_s": seconds}
-            with _planted(
-                down("hung-kubelet", "a kubelet hangs", steps=steps, confirm=node_is_not_ready(node)), control
-            ):
+            with _planted(down("hung-kubelet", "a kubelet hangs", steps=steps, confirm=node_is_not_ready(node)), admin):
                 for tree in list(trees) * runs:
-                    _reset_transition_time(control, node)
+                    _reset_transition_time(admin, node)
                     seconds, first = run(tree, 1)
                     yield tree, {"down_kubelet_s": seconds, "down_kubelet_first_s": first}
-            with _planted(down("lost-region", "a region is powered off", steps=(PowerOff(region),)), control):
+            with _planted(down("lost-region", "a region is powered off", steps=(PowerOff(region),)), admin):
                 for _ in range(runs):
                     yield current, {"down_region_s": run(current, 1)[0]}
     except (FaultError, ValueError) as error:
@@ -100,8 +98,8 @@ class _PreventEvictions:
 
     node: LabNode
 
-    def apply(self, control: Control) -> dict[str, Any]:
-        pods = control.get(self.node.region, f"/api/v1/pods?fieldSelector=spec.nodeName={self.node.name}") or {}
+    def apply(self, admin: LabAdmin) -> dict[str, Any]:
+        pods = admin.get(self.node.region, f"/api/v1/pods?fieldSelector=spec.nodeName={self.node.name}") or {}
         saved = {}
         for pod in pods["items"]:
             path = "/api/v1/namespaces/{namespace}/pods/{name}".format_map(pod["metadata"])
@@ -111,34 +109,34 @@ class _PreventEvictions:
                 for toleration in tolerations
             ]
             if unlimited != tolerations:
-                control.patch(self.node.region, path, {"spec": {"tolerations": unlimited}})
+                admin.patch(self.node.region, path, {"spec": {"tolerations": unlimited}})
                 saved[path] = tolerations
         return saved
 
-    def heal(self, control: Control, saved: dict[str, Any]) -> None:
+    def heal(self, admin: LabAdmin, saved: dict[str, Any]) -> None:
         for path, tolerations in saved.items():
-            control.patch(self.node.region, path, {"spec": {"tolerations": tolerations}})
+            admin.patch(self.node.region, path, {"spec": {"tolerations": tolerations}})
 
 
-def _reset_transition_time(control: LabControl, node: LabNode) -> None:
+def _reset_transition_time(admin: RunningLabAdmin, node: LabNode) -> None:
     """Make the node look as if it had just stopped being Ready, so that every sample starts from the same state."""
     path = f"/api/v1/nodes/{node.name}/status"
     now = {"lastTransitionTime": datetime.now(UTC).strftime("%FT%TZ")}
-    conditions = (control.get(node.region, path) or {})["status"]["conditions"]
-    control.patch(node.region, path, {"status": {"conditions": [condition | now for condition in conditions]}})
+    conditions = (admin.get(node.region, path) or {})["status"]["conditions"]
+    admin.patch(node.region, path, {"status": {"conditions": [condition | now for condition in conditions]}})
 
 
 @contextmanager
-def _planted(fault: Fault, control: LabControl) -> Iterator[None]:
-    planted = PlantedFault(fault, control)
+def _planted(fault: Fault, admin: RunningLabAdmin) -> Iterator[None]:
+    planted = PlantedFault(fault, admin)
     try:
         planted.apply()
-        wait_for(partial(fault.confirm, control), SETTLE_TIMEOUT, f"{fault.name} to take effect")
+        wait_for(partial(fault.confirm, admin), SETTLE_TIMEOUT, f"{fault.name} to take effect")
         yield
     finally:
         planted.heal()
-    control.wait_healthy(SETTLE_TIMEOUT)
-    await_database(control)
+    admin.wait_healthy(SETTLE_TIMEOUT)
+    await_database(admin)
 
 
 def _run(

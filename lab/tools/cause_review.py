@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
-from meshproof.lab.faults.control import COMMAND_TIMEOUT
+from meshproof.lab.faults.admin import COMMAND_TIMEOUT
 from meshproof.lab.faults.model import CommandOutput, Fault
 from meshproof.lab.topology import LabTopology
 from meshproof.model.layer import Layer

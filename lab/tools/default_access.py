@@ -11,7 +11,7 @@ from pathlib import Path
 
 from meshproof.lab.cluster.verifier import grant_verifier_roles
 from meshproof.lab.database.certificates import database_access
-from meshproof.lab.faults.control import LabControl
+from meshproof.lab.faults.admin import RunningLabAdmin
 from meshproof.lab.faults.model import FaultError
 from meshproof.paths import IMPORT_ROOT
 from meshproof.provision.errors import ProvisionError
@@ -27,12 +27,12 @@ class DefaultAccess:
 
 @contextmanager
 def default_access(
-    control: LabControl, folder: Path, *, python: str = sys.executable, root: Path = IMPORT_ROOT
+    admin: RunningLabAdmin, folder: Path, *, python: str = sys.executable, root: Path = IMPORT_ROOT
 ) -> Iterator[DefaultAccess]:
     """Run `init`, `rbac --apply` and `kubeconfig`. These replace the lab's own roles, which it gets back at the exit.
 
     Args:
-        control: of a lab with a database.
+        admin: of a lab with a database.
         folder: receives the files. The caller removes it.
         python: the interpreter that runs the commands.
         root: their source tree.
@@ -40,27 +40,27 @@ def default_access(
     Raises:
         FaultError: the lab has no database, or a command failed.
     """
-    if not control.topology.database:
-        raise FaultError(f"lab {control.topology.name} has no database; start it with --database")
+    if not admin.topology.database:
+        raise FaultError(f"lab {admin.topology.name} has no database; start it with --database")
     access = DefaultAccess(folder / "prod.yaml", folder / "verifier.kubeconfig")
-    contexts = [f"--context={region.name}" for region in control.plan.regions]
+    contexts = [f"--context={region.name}" for region in admin.plan.regions]
     commands = (
-        ("init", *contexts, f"--certs-dir={_copy_certificates(control, folder / 'certs')}", "-o", access.environment),
+        ("init", *contexts, f"--certs-dir={_copy_certificates(admin, folder / 'certs')}", "-o", access.environment),
         ("rbac", access.environment, "--apply"),
         ("kubeconfig", access.environment, "-o", access.kubeconfig, "--duration=24h"),
     )
     try:
         for command in commands:
-            _run_as_administrator([python, "-m", "meshproof", *map(str, command)], root, control)
+            _run_as_administrator([python, "-m", "meshproof", *map(str, command)], root, admin)
         yield access
     finally:
         with suppress(ProvisionError):  # the lab has stopped
-            grant_verifier_roles(control.plan, control.folder.admin_kubeconfig)
+            grant_verifier_roles(admin.plan, admin.folder.admin_kubeconfig)
 
 
-def _copy_certificates(control: LabControl, folder: Path) -> Path:
+def _copy_certificates(admin: RunningLabAdmin, folder: Path) -> Path:
     """Name the files as `cockroach cert` does."""
-    login = database_access(control.pki)
+    login = database_access(admin.pki)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     files = {"ca.crt": login.ca_file, "client.root.crt": login.certificate, "client.root.key": login.key}
     for name, source in files.items():
@@ -68,8 +68,8 @@ def _copy_certificates(control: LabControl, folder: Path) -> Path:
     return folder
 
 
-def _run_as_administrator(argv: Sequence[str], root: Path, control: LabControl) -> None:
-    variables = os.environ | {"KUBECONFIG": str(control.folder.admin_kubeconfig)}
+def _run_as_administrator(argv: Sequence[str], root: Path, admin: RunningLabAdmin) -> None:
+    variables = os.environ | {"KUBECONFIG": str(admin.folder.admin_kubeconfig)}
     result = subprocess.run(
         argv, cwd=root, env=variables, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
     )

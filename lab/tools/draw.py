@@ -21,7 +21,7 @@ from pathlib import Path
 from random import Random
 
 from meshproof.lab.faults import CATALOGUES
-from meshproof.lab.faults.control import wait_for
+from meshproof.lab.faults.admin import wait_for
 from meshproof.lab.faults.model import CommandOutput, Fault, FaultError, PlantedFault
 from meshproof.lab.faults.reference import Reference
 from meshproof.lab.faults.steps.node import node_is_not_ready
@@ -105,8 +105,8 @@ def draw(names: Sequence[str], exits: Mapping[str, int | None], options: argpars
 
 def _survey(lab: TrialLab, regions: set[str]) -> dict[str, Failure]:
     """List the regions' possible failures by "REGION.NAME". Replaced pods get new names, so each trial lists anew."""
-    surveyed = (region for region in lab.control.topology.regions if region.name in regions)
-    failures = (failure for region in surveyed for failure in list_failures(lab.control, region))
+    surveyed = (region for region in lab.admin.topology.regions if region.name in regions)
+    failures = (failure for region in surveyed for failure in list_failures(lab.admin, region))
     return {f"{failure.region}.{failure.name}": failure for failure in failures}
 
 
@@ -116,11 +116,11 @@ def _are_nodes_ready(lab: TrialLab, since: datetime) -> bool:
     A kubelet that returns updates its pods before its Node, so the lab's own checks can pass earlier. One that has not
     yet returned can lose its Ready condition during the next trial.
     """
-    for node in lab.control.topology.nodes:
-        lease = lab.control.get(node.region, f"{NODE_LEASES}/{node.name}")
+    for node in lab.admin.topology.nodes:
+        lease = lab.admin.get(node.region, f"{NODE_LEASES}/{node.name}")
         if not lease or datetime.fromisoformat(lease["spec"]["renewTime"]) < since:
             return False
-        if node_is_not_ready(node)(lab.control):
+        if node_is_not_ready(node)(lab.admin):
             return False
     return True
 
@@ -134,8 +134,8 @@ def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Iterator[Res
         return
     failures = [available[part] for part in name.split("+")]
     steps = tuple(step for failure in failures for step in failure.steps)
-    planted = PlantedFault(Fault(name, name, Layer.AVAILABILITY, "", steps), lab.control)
-    reference = Reference(lab.control)
+    planted = PlantedFault(Fault(name, name, Layer.AVAILABILITY, "", steps), lab.admin)
+    reference = Reference(lab.admin)
     outputs: dict[str, CommandOutput | None] = {}
     try:
         with reference.listening():
@@ -146,7 +146,7 @@ def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Iterator[Res
             result.seconds = round(time.monotonic() - start, 1)
             after = reference.measure()
         outputs = {cause["confirm"]: run_confirm(cause["confirm"]) for cause in run.blocking_causes if cause["confirm"]}
-        trial = Trial(failures, before, after, Compliance.model_validate(run.report), len(lab.control.plan.regions))
+        trial = Trial(failures, before, after, Compliance.model_validate(run.report), len(lab.admin.plan.regions))
         result.exit, result.slowdown = trial.report.run.exit, round(result.seconds / healthy_seconds, 2)
         result.named, result.broken = named_failures(trial), broken_properties(trial)
         store_trial(trial, lab.save_evidence(run, name, run.blocking) / RECORDING)
@@ -156,8 +156,8 @@ def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Iterator[Res
         try:
             planted.heal()
             healed_at = datetime.now(UTC)
-            lab.control.wait_healthy(HEAL_TIMEOUT)
-            await_database(lab.control)
+            lab.admin.wait_healthy(HEAL_TIMEOUT)
+            await_database(lab.admin)
             wait_for(lambda: _are_nodes_ready(lab, healed_at), HEAL_TIMEOUT, "the nodes to be Ready")
             result.confirms = dict(lab.compare_confirms(name, outputs))
         except FaultError as error:
@@ -175,7 +175,7 @@ def _run_trials(options: argparse.Namespace, scratch: Path, log: Path) -> Iterat
         with nullcontext(options.lab) if options.lab else temporary_lab(kind, slowdown=speed.host_slowdown()) as name:
             lab = TrialLab(name, scratch, log.parent)
             if queue is None:
-                names = list(_survey(lab, {region.name for region in lab.control.topology.regions}))
+                names = list(_survey(lab, {region.name for region in lab.admin.topology.regions}))
                 if options.list:
                     print(*names, sep="\n")
                     return

@@ -36,7 +36,7 @@ from meshproof.kube.labels import OWNED
 from meshproof.lab import launcher, state
 from meshproof.lab.access import LabAccess
 from meshproof.lab.faults import CATALOGUES, supported_faults
-from meshproof.lab.faults.control import LabControl, wait_for
+from meshproof.lab.faults.admin import RunningLabAdmin, wait_for
 from meshproof.lab.faults.generated import PREFIX, generate
 from meshproof.lab.faults.incidents import incidents, unready_by_network
 from meshproof.lab.faults.model import CommandOutput, Fault, FaultError, PlantedFault, together
@@ -223,18 +223,18 @@ def temporary_lab(kind: LabKind, name: str = LAB_NAME, slowdown: float = 1.0) ->
             state.remove(registered)
 
 
-def await_database(control: LabControl) -> None:
+def await_database(admin: RunningLabAdmin) -> None:
     """Wait until the lab's database, if it has one, is healthy. Raises FaultError."""
-    if control.topology.database:
-        timeout = DATABASE_TIMEOUT * control.topology.slowdown
-        wait_for(lambda: not database_health_error(control), timeout, "the database to be healthy")
+    if admin.topology.database:
+        timeout = DATABASE_TIMEOUT * admin.topology.slowdown
+        wait_for(lambda: not database_health_error(admin), timeout, "the database to be healthy")
 
 
 class TrialLab:
     """Runs fault trials in sequence on a running lab.
 
     Attributes:
-        control: administrative access to the lab.
+        admin: administrative access to the lab.
         access: while it is set, runs have this access and the default gate; see `as_user`.
         reusable: False after a fault could not be applied or healed, which leaves the lab's state unknown.
     """
@@ -258,7 +258,7 @@ class TrialLab:
         self._lab = state.find_lab(name)
         self._topology = LabAccess(self._lab).topology
         self.profile = self._topology.profile
-        self.control = LabControl(name)
+        self.admin = RunningLabAdmin(name)
         self.access: DefaultAccess | None = None
         self.reusable = True
         self._reports = scratch / name
@@ -269,7 +269,7 @@ class TrialLab:
         self._confirm_results: dict[str, CommandOutput | None] = {}  # by command, while the last fault was planted
         # An interrupted trial need not clean up in a lab that is about to be removed.
         self._outlives_run = name != LAB_NAME
-        await_database(self.control)
+        await_database(self.admin)
 
     @contextmanager
     def as_user(self) -> Iterator[None]:
@@ -277,7 +277,7 @@ class TrialLab:
         previous = self.access
         with (
             tempfile.TemporaryDirectory(dir=self._reports) as folder,
-            default_access(self.control, Path(folder)) as self.access,
+            default_access(self.admin, Path(folder)) as self.access,
         ):
             try:
                 yield
@@ -294,7 +294,7 @@ class TrialLab:
         if self.access:
             arguments += ["--env", str(self.access.environment), "--record", str(self._reports / RECORDING)]
         else:  # a fault that needs the full scan has that among its options
-            arguments += ["--env", str(self.control.folder.environment), "--gate=all", "--port-scan", "sample"]
+            arguments += ["--env", str(self.admin.folder.environment), "--gate=all", "--port-scan", "sample"]
         arguments += ["--reports", str(self._reports), *selection]
         output, latest = self._reports / "output.txt", self._reports / "latest"
         code = self._run_pytest(arguments, output)
@@ -342,7 +342,7 @@ class TrialLab:
         else:  # an outage would prevent events, and an event would prolong the outage
             with self._events("baseline"):
                 run = self.run_suites("-m", "not disruptive")
-            self.control.wait_healthy(HEAL_TIMEOUT)
+            self.admin.wait_healthy(HEAL_TIMEOUT)
         if failing := run.blocking if self.access else run.failing:
             directory = self.save_evidence(run, "baseline", failing)
             raise FaultError(f"the baseline run on {self.profile} failed: {failing}; see {directory}")
@@ -373,7 +373,7 @@ class TrialLab:
 
     def _run_with(self, fault: Fault) -> tuple[SuiteRun | None, str]:
         """Return the run during a fault, if there was one, and the errors of planting, running and healing."""
-        planted = PlantedFault(fault, self.control)
+        planted = PlantedFault(fault, self.admin)
         try:
             return self._plant_run_and_heal(planted)
         except KeyboardInterrupt:
@@ -389,7 +389,7 @@ class TrialLab:
             planted.apply()
             self.reusable = True
             for part in fault.parts or (fault,):
-                wait_for(partial(part.confirm, self.control), CONFIRM_TIMEOUT, f"{part.name} to take effect")
+                wait_for(partial(part.confirm, self.admin), CONFIRM_TIMEOUT, f"{part.name} to take effect")
             with self._events(fault.name), self.as_user() if fault.left_out else nullcontext():
                 run = self.run_suites(*self._selection(fault), *fault.options, *self._extend_environment(fault))
                 if fault.left_out:
@@ -400,8 +400,8 @@ class TrialLab:
             error = str(failure)
         try:
             planted.heal()
-            self.control.wait_healthy(HEAL_TIMEOUT)
-            await_database(self.control)
+            self.admin.wait_healthy(HEAL_TIMEOUT)
+            await_database(self.admin)
         except FaultError as failure:
             error, self.reusable = f"{error}; {failure}" if error else str(failure), False
         return run, error
@@ -414,12 +414,12 @@ class TrialLab:
         """
         if not (run.causes and (steps := printed_steps(run.causes[0], self._topology))):
             return
-        cause, remedy = run.causes[0], PlantedFault(replace(fault, steps=tuple(steps)), self.control)
+        cause, remedy = run.causes[0], PlantedFault(replace(fault, steps=tuple(steps)), self.admin)
         with_fault = self._run_confirms(run).get(cause["confirm"])
         try:
             remedy.apply()
-            self.control.wait_healthy(HEAL_TIMEOUT)
-            await_database(self.control)
+            self.admin.wait_healthy(HEAL_TIMEOUT)
+            await_database(self.admin)
             after = self.run_suites()
             if cause["apply"]:
                 self._await_probe_pods()
@@ -442,7 +442,7 @@ class TrialLab:
         """Wait for the end of a run's pods: their routes and addresses would differ without any fault."""
 
         def has_probe_pods(region: LabRegion) -> bool:
-            pods = self.control.get(region.name, f"/api/v1/pods?labelSelector={OWNED}%3Dtrue")
+            pods = self.admin.get(region.name, f"/api/v1/pods?labelSelector={OWNED}%3Dtrue")
             return bool(pods and pods["items"])
 
         wait_for(lambda: not any(map(has_probe_pods, self._topology.regions)), HEAL_TIMEOUT, "the probes to end")
@@ -451,7 +451,7 @@ class TrialLab:
         """Return pytest arguments for a copy of the environment file with the fault's flows and waivers, if any."""
         if self.access or not (fault.flows or fault.waived):
             return ()
-        document = yaml.safe_load(self.control.folder.environment.read_text())
+        document = yaml.safe_load(self.admin.folder.environment.read_text())
         document["flows"] += fault.flows
         waiver = {"object": "*", "reason": fault.summary, "owner": "meshproof", "expiry": "2099-12-31"}
         document["waivers"] += [{"requirement": requirement, **waiver} for requirement in fault.waived]
@@ -460,7 +460,7 @@ class TrialLab:
 
     def _events(self, trial: str) -> AbstractContextManager[object]:
         """Return the context that causes a trial's random events, if any. They do not depend on earlier trials."""
-        return nullcontext() if self._seed is None else random_events(self.control, f"{self._seed}/{trial}")
+        return nullcontext() if self._seed is None else random_events(self.admin, f"{self._seed}/{trial}")
 
     def _evaluate(self, trial: FaultTrial, fault: Fault, run: SuiteRun) -> FaultTrial:
         if fault.left_out:
@@ -551,7 +551,7 @@ class TrialLab:
         directory = self._evidence / self.profile / name
         shutil.rmtree(directory, ignore_errors=True)
         shutil.copytree(run.folder, directory, ignore=shutil.ignore_patterns("fleet.json", "environment", ".*"))
-        shutil.copytree(self.control.folder.logs, directory / "lab-logs")
+        shutil.copytree(self.admin.folder.logs, directory / "lab-logs")
         if (recording := self._reports / RECORDING).exists():
             shutil.copytree(recording, directory / RECORDING)
             shutil.copy(self._reports / "output.txt", directory)
@@ -592,7 +592,7 @@ def prove(
                 with temporary_lab(kind, slowdown=speed.host_slowdown()) as name:
                     lab = TrialLab(name, scratch, record.folder / EVIDENCE, narrow=narrow, seed=seed)
                     if seed is not None:
-                        add_tenants(lab.control)
+                        add_tenants(lab.admin)
                     with lab.as_user() if default_tier else nullcontext():
                         if needs_baseline:
                             record.baseline.setdefault(lab.profile, {}).update(lab.run_baseline())

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from meshproof.cli.commands.run import RECORDING
 from meshproof.lab.faults import CATALOGUES
-from meshproof.lab.faults.control import wait_for
+from meshproof.lab.faults.admin import wait_for
 from meshproof.lab.faults.model import FaultError, PlantedFault
 from meshproof.lab.tools.prove import CONFIRM_TIMEOUT, ROOT, TrialLab, temporary_lab
 from meshproof.model.errors import MeshproofError
@@ -35,10 +35,10 @@ def record(name: str, running_lab: str | None) -> Path:
             raise FaultError(f"expected a lab of the profile {PROFILES[name]}, found {lab.profile}")
         if name == DEMO:
             [fault] = (fault for fault in CATALOGUES[AWS_CALICO]() if fault.name == DEMO_FAULT)
-            planted = PlantedFault(fault, lab.control)
+            planted = PlantedFault(fault, lab.admin)
             stack.callback(planted.heal)
             planted.apply()
-            wait_for(lambda: fault.confirm(lab.control), CONFIRM_TIMEOUT, f"{DEMO_FAULT} to take effect")
+            wait_for(lambda: fault.confirm(lab.admin), CONFIRM_TIMEOUT, f"{DEMO_FAULT} to take effect")
         run = lab.run_suites("-m", "not disruptive", "--record", str(scratch / "recorded"))
         if name != DEMO and run.failing:
             raise FaultError(f"the lab is not healthy: {run.failing}")

@@ -7,7 +7,7 @@ from ipaddress import IPv4Network
 from typing import Any
 
 from meshproof.analysis.firewall_rules import ALL_TRAFFIC
-from meshproof.lab.faults.model import CommandOutput, Control, Fault, FaultError, Step
+from meshproof.lab.faults.model import CommandOutput, Fault, FaultError, LabAdmin, Step
 from meshproof.lab.faults.steps.cloud import add_rule
 from meshproof.lab.network.cloud import TCP, UDP
 from meshproof.lab.tools.cause_review import LAB_EXEC, SHOWS_FAULT, judge_confirm, run_confirm, run_script
@@ -31,15 +31,15 @@ class RunPrinted:
 
     script: str
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Run the script. If it fails, or would leave the lab, delete what it has created and raise FaultError."""
         try:
             _run(self.script)
         except FaultError:
-            self.heal(control, None)
+            self.heal(admin, None)
             raise
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Delete the objects that the script created."""
         for command in _CREATION.findall(self.script):
             _run(command.replace(" create -f - ", " delete --ignore-not-found -f - ", 1))

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from meshproof.analysis.parsers.bird import parse_protocols, parse_routes
-from meshproof.lab.faults.control import LabControl
+from meshproof.lab.faults.admin import RunningLabAdmin
 from meshproof.lab.faults.steps.calico import birdcl
 from meshproof.lab.faults.steps.node import node_location
 from meshproof.lab.topology import TOPOLOGIES, aws_calico
@@ -29,7 +29,7 @@ REGIONS = aws_calico("captured").plan.regions
 
 @pytest.fixture(scope="module")
 def lab(request, shared_lab):
-    return LabControl(shared_lab.get(LabSpec(request.param, database=True)).state.name)
+    return RunningLabAdmin(shared_lab.get(LabSpec(request.param, database=True)).state.name)
 
 
 @pytest.mark.parametrize("lab", sorted(TOPOLOGIES, key=lambda name: name != AWS_CALICO), indirect=True)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.lab.faults.control import LabControl, wait_for
+from meshproof.lab.faults.admin import RunningLabAdmin, wait_for
 from meshproof.lab.faults.model import Patch, RunCommand
 from meshproof.lab.kubeadm.operator import CLIENT_TLS, NODE_TLS
 from meshproof.lab.topology import OPERATOR, OPERATOR_NAMESPACE
@@ -26,7 +26,7 @@ TIMEOUT = timedelta(minutes=2)
 
 @pytest.fixture(scope="module")
 def lab(shared_lab):
-    return LabControl(shared_lab.get(LabSpec(KUBEADM_OPERATOR, database=True)).state.name)
+    return RunningLabAdmin(shared_lab.get(LabSpec(KUBEADM_OPERATOR, database=True)).state.name)
 
 
 @pytest.fixture

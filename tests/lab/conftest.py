@@ -16,7 +16,7 @@ from meshproof.cli.main import main
 from meshproof.kube.cluster import Cluster
 from meshproof.lab.access import LabAccess, environment
 from meshproof.lab.faults import CATALOGUES
-from meshproof.lab.faults.control import LabControl
+from meshproof.lab.faults.admin import RunningLabAdmin
 from meshproof.lab.faults.model import PlantedFault
 from meshproof.lab.tools.prove import TrialLab
 from meshproof.model.fleet import ClusterHandle
@@ -48,8 +48,8 @@ def meshproof():
 
 
 @pytest.fixture(scope="module")
-def control(lab):
-    return LabControl(lab.state.name)
+def admin(lab):
+    return RunningLabAdmin(lab.state.name)
 
 
 @pytest.fixture(scope="module")
@@ -63,14 +63,14 @@ def fleet(lab, provider):
 
 
 @pytest.fixture(scope="module")
-def admins(lab):
+def admin_clients(lab):
     with ExitStack() as stack:
         handles = (ClusterHandle(region, str(lab.folder.admin_kubeconfig), region) for region in lab.state.api)
         yield {handle.region: stack.enter_context(closing(Cluster(handle))) for handle in handles}
 
 
 @pytest.fixture(scope="module")
-def install(lab, admins, tmp_path_factory):
+def install(lab, admin_clients, tmp_path_factory):
     """Apply the manifest beside the lab's own. Return the environment file, which names the new kubeconfig."""
     folder, admin = tmp_path_factory.mktemp("access"), f"--kubeconfig={lab.folder.admin_kubeconfig}"
 
@@ -93,9 +93,9 @@ def install(lab, admins, tmp_path_factory):
     yield run
     for account in (["--disruption"], []):
         assert main(["rbac", str(folder / "env.yaml"), "--revoke", admin, *account]) == 0
-    for cluster in admins.values():
+    for cluster in admin_clients.values():
         cluster.delete(f"/api/v1/namespaces/{NAMESPACE}")
-    assert eventually(lambda: not any(cluster.has_namespace(NAMESPACE) for cluster in admins.values()))
+    assert eventually(lambda: not any(cluster.has_namespace(NAMESPACE) for cluster in admin_clients.values()))
 
 
 @pytest.fixture
@@ -120,7 +120,7 @@ def faults(lab):
 
 
 @pytest.fixture
-def assert_detected(trials, faults, control):
+def assert_detected(trials, faults, admin):
     """Plant unrelated faults together, so that one run verifies that each violates its requirement."""
 
     def run(*names, options=()):
@@ -129,10 +129,10 @@ def assert_detected(trials, faults, control):
             assert fault.requirement not in {other.requirement, *other.follows}, f"{other.name} masks {fault.name}"
         with ExitStack() as heal:
             for fault in sample:
-                planted = PlantedFault(fault, control)
+                planted = PlantedFault(fault, admin)
                 heal.callback(planted.heal)
                 planted.apply()
-                assert eventually(partial(fault.confirm, control)), f"{fault.name} has no effect"
+                assert eventually(partial(fault.confirm, admin)), f"{fault.name} has no effect"
             options = [*options, *(option for fault in sample for option in fault.options)]
             result = trials.run_suites(*(f"--requirement={fault.requirement}" for fault in sample), *options)
         assert result.failing == {fault.requirement: "violated" for fault in sample}

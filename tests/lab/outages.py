@@ -46,16 +46,16 @@ def address(region, number=1):
     return str(aws_calico("any").region(region).nodes[number - 1].address)
 
 
-def await_uptime(control, *, lost=""):
+def await_uptime(admin, *, lost=""):
     """Wait until a run on attached clusters no longer refuses an outage for the restarts of earlier tests."""
 
     def require_uptime():
         pods = [
-            read_pod(region.name, pod, control.plan.database)
-            for region in control.plan.regions
-            for pod in control.get(region.name, f"/api/v1/namespaces/{region.name}/pods")["items"]
-            if is_member(pod, control.plan.database, region.name)
+            read_pod(region.name, pod, admin.plan.database)
+            for region in admin.plan.regions
+            for pod in admin.get(region.name, f"/api/v1/namespaces/{region.name}/pods")["items"]
+            if is_member(pod, admin.plan.database, region.name)
         ]
-        return RestartHistory().require_uptime(control.plan, pods, OutageMode.PODS, [lost])
+        return RestartHistory().require_uptime(admin.plan, pods, OutageMode.PODS, [lost])
 
     poll(require_uptime, within=timedelta(minutes=3), transient=lambda error: isinstance(error, PreconditionError))

@@ -14,7 +14,7 @@ import pytest
 from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixed
 
 from meshproof.lab import state
-from meshproof.lab.faults.control import LabControl
+from meshproof.lab.faults.admin import RunningLabAdmin
 from meshproof.lab.kubeadm.settings import InstallStage
 from meshproof.lab.launcher import await_stage, launch
 from meshproof.lab.runtime.paths import LabFolder
@@ -115,7 +115,9 @@ def test_four_labs_run_concurrently():
     labs = [start(name, Stage.FABRIC) for name in ("north", "east", "south", "west")]
     try:
         for lab in labs:
-            assert LabControl(lab.state.name).run("us-east-1/node-1", ["ping", "-c1", "-W2", "10.1.1.11"]).code == 0
+            assert (
+                RunningLabAdmin(lab.state.name).run("us-east-1/node-1", ["ping", "-c1", "-W2", "10.1.1.11"]).code == 0
+            )
     finally:
         for lab in labs:
             state.remove(lab)

@@ -9,7 +9,7 @@ from datetime import timedelta
 from meshproof.kube.exec import ExecResult
 from meshproof.kube.retries import RequestPolicy
 from meshproof.lab.calico.resources import IPIP_ADDRESS_ANNOTATION
-from meshproof.lab.faults.control import wait_for
+from meshproof.lab.faults.admin import wait_for
 from meshproof.lab.faults.model import CommandOutput
 from meshproof.lab.faults.steps.cloud import router_location
 from meshproof.lab.faults.steps.node import node_location
@@ -49,7 +49,7 @@ class _Pod(ProbePod):
 
 
 class Mesh:
-    """The `Control` of fault steps and the agent's `CommandExecutor`. A pod's name is that of its network namespace."""
+    """The `LabAdmin` of fault steps and the agent's `CommandExecutor`. A pod's name is that of its network namespace."""
 
     def __init__(self, pid):
         """Connect the pods, in the namespaces of the `unshare` process that runs `BUILD`."""

@@ -9,7 +9,7 @@ from io import BytesIO
 import pytest
 
 from meshproof.analysis.trace import Hop, Loss, LossKind, analyse_trace
-from meshproof.lab.faults.control import wait_for
+from meshproof.lab.faults.admin import wait_for
 from meshproof.lab.faults.model import NftFilter
 from meshproof.lab.faults.steps.node import chain, ip_add
 from meshproof.model.facts import ProbeProtocol

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 
-from meshproof.lab.faults.control import wait_for
+from meshproof.lab.faults.admin import wait_for
 from meshproof.lab.faults.expectations import MESH_PATHS, ids
-from meshproof.lab.faults.model import Control, Fault, RunCommand
+from meshproof.lab.faults.model import Fault, LabAdmin, RunCommand
 from meshproof.lab.faults.steps.cloud import router_location
 from meshproof.lab.faults.steps.node import ip_add
 from meshproof.lab.faults.steps.objects import create_service
@@ -87,32 +87,32 @@ class CreateNode:
     name: str
     address: str
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Create the Node."""
         metadata = {"name": self.name, "labels": {"kubernetes.io/hostname": self.name}}
         status = {
             "addresses": [{"type": "InternalIP", "address": self.address}],
             "conditions": [{"type": "Ready", "status": "False", "reason": "KubeletNotReady"}],
         }
-        control.create(
+        admin.create(
             self.region, "/api/v1/nodes", {"apiVersion": "v1", "kind": "Node", "metadata": metadata, "status": status}
         )
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Delete the Node, and the pods that DaemonSets created for it, which can otherwise stay Pending."""
-        control.delete(self.region, f"/api/v1/nodes/{self.name}")
-        wait_for(lambda: self._delete_pods(control), timedelta(seconds=60), f"the DaemonSets to forget {self.name}")
+        admin.delete(self.region, f"/api/v1/nodes/{self.name}")
+        wait_for(lambda: self._delete_pods(admin), timedelta(seconds=60), f"the DaemonSets to forget {self.name}")
 
-    def _delete_pods(self, control: Control) -> bool:
+    def _delete_pods(self, admin: LabAdmin) -> bool:
         """Delete the Node's pending pods, and return whether the DaemonSets have seen that the Node is gone."""
 
         def items(path: str) -> list[KubeObject]:
-            return list((control.get(self.region, path) or {})["items"])
+            return list((admin.get(self.region, path) or {})["items"])
 
         desired: list[int] = [item["status"]["desiredNumberScheduled"] for item in items("/apis/apps/v1/daemonsets")]
         for pod in items("/api/v1/pods?fieldSelector=status.phase=Pending"):
             if f"'{self.name}'" in str(pod["spec"].get("affinity")):
-                control.delete(self.region, "/api/v1/namespaces/{namespace}/pods/{name}".format_map(pod["metadata"]))
+                admin.delete(self.region, "/api/v1/namespaces/{namespace}/pods/{name}".format_map(pod["metadata"]))
         return max(desired) <= len(items("/api/v1/nodes"))
 
 
@@ -123,14 +123,12 @@ class AddServiceCidr:
     region: str
     cidr: str
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Create the ServiceCIDR and wait until it is ready."""
         manifest = {"kind": "ServiceCIDR", "metadata": {"name": "stray"}, "spec": {"cidrs": [self.cidr]}}
-        control.create(self.region, _SERVICE_CIDRS, manifest)
-        wait_for(
-            lambda: bool((control.get(self.region, f"{_SERVICE_CIDRS}/stray") or {})["status"]), _TIMEOUT, self.cidr
-        )
+        admin.create(self.region, _SERVICE_CIDRS, manifest)
+        wait_for(lambda: bool((admin.get(self.region, f"{_SERVICE_CIDRS}/stray") or {})["status"]), _TIMEOUT, self.cidr)
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Delete the ServiceCIDR."""
-        control.delete(self.region, f"{_SERVICE_CIDRS}/stray")
+        admin.delete(self.region, f"{_SERVICE_CIDRS}/stray")

@@ -16,7 +16,7 @@ from meshproof.lab.calico.federation import SELECTOR
 from meshproof.lab.calico.resources import empty_block
 from meshproof.lab.calico.seed import CALICO_VERSION
 from meshproof.lab.faults.expectations import FEDERATION_DOWN
-from meshproof.lab.faults.model import Confirm, Control, Create, Delete, Fault, Patch
+from meshproof.lab.faults.model import Confirm, Create, Delete, Fault, LabAdmin, Patch
 from meshproof.lab.faults.steps.calico import CALICO, EditBirdConfig, bird_shows
 from meshproof.lab.faults.steps.node import cannot_connect, crash_during_run, drop_on_node, run_in_node
 from meshproof.lab.faults.steps.objects import EditSecret, SecretData, create_service, set_image_tag
@@ -166,7 +166,7 @@ def _bind_admin(region: LabRegion, name: str, subject: Mapping[str, str]) -> Cre
 def _edit_kubeconfig(region: LabRegion, remote: LabRegion, entry: str, key: str, value: str | None) -> EditSecret:
     """Set a field of the "user" or "cluster" entry in the kubeconfig for `remote`, or remove it if `value` is None."""
 
-    def change(values: SecretData, _control: Control) -> SecretData:
+    def change(values: SecretData, _admin: LabAdmin) -> SecretData:
         document = json.loads(values["kubeconfig"])
         item = document[f"{entry}s"][0]
         item[entry] = {name: field for name, field in (item[entry] | {key: value}).items() if field is not None}
@@ -176,8 +176,8 @@ def _edit_kubeconfig(region: LabRegion, remote: LabRegion, entry: str, key: str,
 
 
 def _typha_runs(region: LabRegion, image: str) -> Confirm:
-    def confirm(control: Control) -> bool:  # a container's status names the image by its first tag, so read the spec
-        pods = (control.get(region.name, f"/api/v1/{_SYSTEM}/pods?labelSelector=k8s-app={TYPHA}") or {})["items"]
+    def confirm(admin: LabAdmin) -> bool:  # a container's status names the image by its first tag, so read the spec
+        pods = (admin.get(region.name, f"/api/v1/{_SYSTEM}/pods?labelSelector=k8s-app={TYPHA}") or {})["items"]
         return [(pod["spec"]["containers"][0]["image"], pod["status"].get("phase")) for pod in pods] == [
             (image, "Running")
         ]

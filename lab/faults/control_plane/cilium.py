@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from meshproof.lab.cilium.keys import NODES, config_key
 from meshproof.lab.cilium.settings import ADMIN_SECRET, CLUSTERMESH_SECRET, REMOTE_SECRET, SERVER_SECRET
 from meshproof.lab.faults.expectations import KVSTORE_UNREACHABLE, REMOTE_STATE_LOST, ids
-from meshproof.lab.faults.model import Confirm, Control, Create, Fault, NftFilter, Patch
+from meshproof.lab.faults.model import Confirm, Create, Fault, LabAdmin, NftFilter, Patch
 from meshproof.lab.faults.steps.cilium import DEPLOYMENTS, KVSTORE, SYSTEM, WithRestart, reconfigure_agents
 from meshproof.lab.faults.steps.kvstore import PutKvstoreKey, is_restoring, remove_key, restore_deleted
 from meshproof.lab.faults.steps.node import (
@@ -151,10 +151,10 @@ def _access_faults(region: LabRegion, remote: LabRegion) -> Iterator[Fault]:
     """Yield the faults in the access of `region` to the kvstore of `remote`."""
     cluster, settings = str(remote.plan.cluster_name), f"{_SECRETS}/{CLUSTERMESH_SECRET}"
 
-    def use_admin(values: SecretData, control: Control) -> SecretData:
-        admin = read_secret(control, remote.name, f"{_SECRETS}/{ADMIN_SECRET}")
+    def use_admin(values: SecretData, admin: LabAdmin) -> SecretData:
+        secret = read_secret(admin, remote.name, f"{_SECRETS}/{ADMIN_SECRET}")
         edited = values[cluster].replace(b"common-etcd-client.", b"admin.")
-        return {"admin.crt": admin["tls.crt"], "admin.key": admin["tls.key"], cluster: edited}
+        return {"admin.crt": secret["tls.crt"], "admin.key": secret["tls.key"], cluster: edited}
 
     yield Fault(
         name="remote-may-write",

@@ -36,8 +36,8 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         f"the database member in {third.name} is unresponsive",
         "DB-FORM-001",
         SuspendMember(third.name),
-        confirm=lambda control: (
-            sum(member.get("state") in ("running", "streaming") for member in list_members(control)) < 3
+        confirm=lambda admin: (
+            sum(member.get("state") in ("running", "streaming") for member in list_members(admin)) < 3
         ),
         follows=DATABASE_POD_DOWN,
     )
@@ -46,7 +46,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         f"{third.name} runs a separate database cluster under the planned names",
         "DB-FORM-002",
         ReconfigureMember(third.name, lambda settings: settings.update(scope="alone"), wipe_data=True),
-        confirm=lambda control: len(list_members(control)) < 3,
+        confirm=lambda admin: len(list_members(admin)) < 3,
         follows=DATABASE_POD_DOWN,
     )
     yield database_fault(
@@ -54,7 +54,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         f"the database member in {second.name} has no region in its locality",
         "DB-FORM-003",
         ReconfigureMember(second.name, lambda settings: settings.update(tags={})),
-        confirm=lambda control: None in member_tags(control, "region"),
+        confirm=lambda admin: None in member_tags(admin, "region"),
         follows=ids("DB-FORM", 1, 14) | ids("DB-SURV", 12),
     )
     yield database_fault(
@@ -62,7 +62,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         f"the database of {third.name} was scaled down by one",
         "DB-FORM-004",
         Patch(third.name, stateful_set_path(plan, third), {"spec": {"replicas": 0}}),
-        confirm=lambda control: control.get(third.name, pod_path(plan, third.name)) is None,
+        confirm=lambda admin: admin.get(third.name, pod_path(plan, third.name)) is None,
         follows=DATABASE_POD_DOWN | ids("NET-DNS", 6, 7, 9) | {"DB-FORM-024", "SEC-TLS-003"},  # no pod is left
         layer=Layer.AVAILABILITY,
     )
@@ -78,7 +78,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         f"the database of {second.name} advertises a name that does not exist",
         "DB-FORM-008",
         ReconfigureMember(second.name, _misspell_address),
-        confirm=lambda control: any(".scv." in str(member.get("host")) for member in list_members(control)),
+        confirm=lambda admin: any(".scv." in str(member.get("host")) for member in list_members(admin)),
         follows=FORMATION_QUERIES | SQL_WRITES,
     )
     yield database_fault(
@@ -94,7 +94,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "two of three database members report the same region",
         "DB-FORM-014",
         TagStandbys(lambda primary: {"region": primary}, limit=1),
-        confirm=lambda control: len(set(member_tags(control, "region"))) == 2,
+        confirm=lambda admin: len(set(member_tags(admin, "region"))) == 2,
         follows=ids("DB-FORM", 1, 3, 18) | SQL_WRITES,
     )
     yield database_fault(
@@ -102,7 +102,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "one DCS member cannot reach its peers: writes continue, but the next region failure loses quorum",
         "DB-FORM-014",
         FilterStandby(f"{DCS_NAME}-0", (f"tcp dport {PEER_PORT}", f"tcp sport {PEER_PORT}")),
-        confirm=lambda control: len(list_members(control)) == 2,
+        confirm=lambda admin: len(list_members(admin)) == 2,
         follows=DATABASE_POD_DOWN,
     )
     yield database_fault(

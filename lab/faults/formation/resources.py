@@ -6,7 +6,7 @@ from typing import Any
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.lab.faults.expectations import DATABASE_POD_DOWN, TLS_PROBES, ids
-from meshproof.lab.faults.model import Control, Create, Delete, Fault, Patch
+from meshproof.lab.faults.model import Create, Delete, Fault, LabAdmin, Patch
 from meshproof.lab.faults.steps.database import NO_ROLLOUT, database_fault, stateful_set_path
 from meshproof.lab.faults.steps.database_client import pod_path
 from meshproof.lab.faults.steps.objects import EditObject, FillCpu, RestartPod, all_of, field_equals, pause_pod
@@ -91,20 +91,20 @@ class CreateColocatedPod:
     existing: str
     name: str
 
-    def apply(self, control: Control) -> str:
+    def apply(self, admin: LabAdmin) -> str:
         """Create the pod and return its API path."""
-        original, pods = (control.get(self.region, self.existing) or {})["spec"], self.existing.rpartition("/")[0]
+        original, pods = (admin.get(self.region, self.existing) or {})["spec"], self.existing.rpartition("/")[0]
         container = {
             "name": "cockroachdb",
             "image": original["containers"][0]["image"],
             "command": ["sleep", "infinity"],
         }
         spec = {"nodeName": original["nodeName"], "containers": [container], "terminationGracePeriodSeconds": 0}
-        control.create(
+        admin.create(
             self.region, pods, {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": self.name}, "spec": spec}
         )
         return f"{pods}/{self.name}"
 
-    def heal(self, control: Control, saved: str) -> None:
+    def heal(self, admin: LabAdmin, saved: str) -> None:
         """Delete the pod."""
-        control.delete(self.region, saved)
+        admin.delete(self.region, saved)

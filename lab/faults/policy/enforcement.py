@@ -42,7 +42,7 @@ def policy_fault(
     summary: str,
     requirement: str,
     *steps: Step,
-    confirm: Confirm = lambda _control: True,
+    confirm: Confirm = lambda _admin: True,
     follows: Iterable[str] = (),
     database: bool = False,
     place: str = "",

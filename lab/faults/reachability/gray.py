@@ -14,7 +14,7 @@ from meshproof.lab.faults.expectations import (
     PATH_QUALITY,
     ids,
 )
-from meshproof.lab.faults.model import Control, Fault, NftFilter
+from meshproof.lab.faults.model import Fault, LabAdmin, NftFilter
 from meshproof.lab.faults.steps.cloud import drop_in_vpc, router_location
 from meshproof.lab.faults.steps.database_client import pod_address
 from meshproof.lab.faults.steps.node import (
@@ -240,17 +240,17 @@ class SetConntrack:
     location: str
     values: tuple[tuple[str, object], ...]
 
-    def apply(self, control: Control) -> list[tuple[str, object]]:
+    def apply(self, admin: LabAdmin) -> list[tuple[str, object]]:
         """Write the values and return the previous ones."""
         saved: list[tuple[str, object]] = [
-            (name, control.run(self.location, ["cat", _CONNTRACK + name]).out.strip()) for name, _ in self.values
+            (name, admin.run(self.location, ["cat", _CONNTRACK + name]).out.strip()) for name, _ in self.values
         ]
-        self.heal(control, list(self.values))
+        self.heal(admin, list(self.values))
         return saved
 
-    def heal(self, control: Control, saved: list[tuple[str, object]]) -> None:
+    def heal(self, admin: LabAdmin, saved: list[tuple[str, object]]) -> None:
         """Write the values."""
-        control.run(self.location, ["sh", "-ec", "; ".join(f"echo {v} > {_CONNTRACK}{name}" for name, v in saved)])
+        admin.run(self.location, ["sh", "-ec", "; ".join(f"echo {v} > {_CONNTRACK}{name}" for name, v in saved)])
 
 
 @dataclass(frozen=True)
@@ -259,13 +259,13 @@ class FillConntrack:
 
     location: str
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Send one datagram for each entry."""
-        control.run(self.location, python(_FILL_SCRIPT))
+        admin.run(self.location, python(_FILL_SCRIPT))
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Delete the marked entries."""
-        control.run(self.location, python(_FLUSH_SCRIPT))
+        admin.run(self.location, python(_FLUSH_SCRIPT))
 
 
 _MARK = 99
@@ -441,13 +441,13 @@ class DropFromDatabasePod:
     node: LabNode
     match: str
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Load the rule."""
-        drop_on_node(self.node, f"ip saddr {pod_address(control, self.node.region)} {self.match}").apply(control)
+        drop_on_node(self.node, f"ip saddr {pod_address(admin, self.node.region)} {self.match}").apply(admin)
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Delete the rule."""
-        drop_on_node(self.node, self.match).heal(control, saved)
+        drop_on_node(self.node, self.match).heal(admin, saved)
 
 
 @dataclass(frozen=True)
@@ -458,14 +458,14 @@ class RuleForDatabasePod:
     region: str
     rule: str
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Add the rule, before those of the CNI."""
-        rule = self.rule.format(pod_address(control, self.region)).split()
-        control.run(node_location(self.node), ["ip", "rule", "add", "preference", "1", *rule])
+        rule = self.rule.format(pod_address(admin, self.region)).split()
+        admin.run(node_location(self.node), ["ip", "rule", "add", "preference", "1", *rule])
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Delete the rule."""
-        control.run(node_location(self.node), ["ip", "rule", "del", "preference", "1"])
+        admin.run(node_location(self.node), ["ip", "rule", "del", "preference", "1"])
 
 
 def _database_routes(lab: LabTopology) -> Iterator[Fault]:
@@ -496,17 +496,17 @@ class ShrinkDatabaseVeth:
 
     node: LabNode
 
-    def apply(self, control: Control) -> tuple[str, int]:
+    def apply(self, admin: LabAdmin) -> tuple[str, int]:
         """Set the MTU, and return the device and its previous MTU."""
         location = node_location(self.node)
-        device = kernel_routes(control, location, pod_address(control, self.node.region))[0]["dev"]
-        mtu = json.loads(control.run(location, ["ip", "-j", "link", "show", device]).out)[0]["mtu"]
-        self.heal(control, (device, mtu - 100))
+        device = kernel_routes(admin, location, pod_address(admin, self.node.region))[0]["dev"]
+        mtu = json.loads(admin.run(location, ["ip", "-j", "link", "show", device]).out)[0]["mtu"]
+        self.heal(admin, (device, mtu - 100))
         return device, mtu
 
-    def heal(self, control: Control, saved: tuple[str, int]) -> None:
+    def heal(self, admin: LabAdmin, saved: tuple[str, int]) -> None:
         """Set the MTU of the device."""
-        control.run(node_location(self.node), ["ip", "link", "set", saved[0], "mtu", str(saved[1])])
+        admin.run(node_location(self.node), ["ip", "link", "set", saved[0], "mtu", str(saved[1])])
 
 
 def _real_clients(lab: LabTopology) -> Iterator[Fault]:

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from datetime import timedelta
 
 from meshproof.lab.faults.expectations import MESH_PATHS, POD_SNAT, REMOTE_DNS, ids
-from meshproof.lab.faults.model import Confirm, Control, Fault
+from meshproof.lab.faults.model import Confirm, Fault, LabAdmin
 from meshproof.lab.faults.steps.node import (
     FillEndpointMap,
     drop_in_region,
@@ -103,8 +103,8 @@ def _rtt_exceeds(source: LabNode, target: LabNode, milliseconds: float) -> Confi
     """Confirm the round-trip time through the tunnel."""
     ping = ("ping", "-c", "1", "-W", "1", "-I", str(source.tunnel_address), str(target.tunnel_address))
 
-    def confirm(control: Control) -> bool:
-        rtt = re.search(r"time=([\d.]+) ms", control.run(node_location(source), ping, check=False).out)
+    def confirm(admin: LabAdmin) -> bool:
+        rtt = re.search(r"time=([\d.]+) ms", admin.run(node_location(source), ping, check=False).out)
         return rtt is not None and float(rtt[1]) > milliseconds
 
     return confirm

@@ -112,7 +112,7 @@ def _clusters(lab: LabTopology) -> Iterator[Fault]:
         follows=REMOTE_STATE_LOST | {"NET-UNDR-011"},
     )
 
-    def stale_port(values: SecretData, _control: object) -> SecretData:
+    def stale_port(values: SecretData, _admin: object) -> SecretData:
         cluster = str(second.plan.cluster_name)
         return {cluster: values[cluster].replace(f":{second.kvstore_port}".encode(), b":32399")}
 

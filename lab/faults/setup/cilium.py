@@ -9,8 +9,8 @@ from typing import Any
 
 from meshproof.lab.cilium.pki import create_mesh_pki, mesh_secrets
 from meshproof.lab.cilium.settings import ADMIN_SECRET, CLUSTERMESH_SECRET, REMOTE_SECRET, SERVER_SECRET
-from meshproof.lab.faults.control import wait_for
-from meshproof.lab.faults.model import Control, Delete, Fault, Patch, Step
+from meshproof.lab.faults.admin import wait_for
+from meshproof.lab.faults.model import Delete, Fault, LabAdmin, Patch, Step
 from meshproof.lab.faults.steps.cilium import (
     DEPLOYMENTS,
     KVSTORE,
@@ -125,20 +125,20 @@ class RollOutAgents:
     change: Step
     region: str
 
-    def apply(self, control: Control) -> Any:
+    def apply(self, admin: LabAdmin) -> Any:
         """Apply the change."""
-        saved = self.change.apply(control)
-        self._wait(control)
+        saved = self.change.apply(admin)
+        self._wait(admin)
         return saved
 
-    def heal(self, control: Control, saved: Any) -> None:
+    def heal(self, admin: LabAdmin, saved: Any) -> None:
         """Revert the change."""
-        self.change.heal(control, saved)
-        self._wait(control)
+        self.change.heal(admin, saved)
+        self._wait(admin)
 
-    def _wait(self, control: Control) -> None:
+    def _wait(self, admin: LabAdmin) -> None:
         def is_complete() -> bool:
-            agents = control.get(self.region, _AGENTS) or {}
+            agents = admin.get(self.region, _AGENTS) or {}
             status = agents["status"]
             counts = {status.get(key) for key in ("desiredNumberScheduled", "updatedNumberScheduled", "numberReady")}
             return status.get("observedGeneration") == agents["metadata"]["generation"] and len(counts) == 1
@@ -152,7 +152,7 @@ class UseOwnCa:
 
     region: LabRegion
 
-    def apply(self, control: Control) -> list[tuple[Patch, dict[str, Any]]]:
+    def apply(self, admin: LabAdmin) -> list[tuple[Patch, dict[str, Any]]]:
         """Patch the TLS Secrets, and return each patch with the previous content."""
         cluster = str(self.region.plan.cluster_name)
         with TemporaryDirectory() as folder:
@@ -162,9 +162,9 @@ class UseOwnCa:
             Patch(self.region.name, f"{SYSTEM}/secrets/{name}", {"data": data[name]})
             for name in (SERVER_SECRET, ADMIN_SECRET, REMOTE_SECRET)
         ]
-        return [(patch, patch.apply(control)) for patch in patches]
+        return [(patch, patch.apply(admin)) for patch in patches]
 
-    def heal(self, control: Control, saved: list[tuple[Patch, dict[str, Any]]]) -> None:
+    def heal(self, admin: LabAdmin, saved: list[tuple[Patch, dict[str, Any]]]) -> None:
         """Restore the Secrets."""
         for patch, before in saved:
-            patch.heal(control, before)
+            patch.heal(admin, before)

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from meshproof.analysis.formation.certificate_names import planned_sans
 from meshproof.analysis.formation.members import database_of
 from meshproof.lab.faults import discover_faults, tls
-from meshproof.lab.faults.model import Control, Delete, Fault
+from meshproof.lab.faults.model import Delete, Fault, LabAdmin
 from meshproof.lab.faults.steps.database import IssuedCertificate
 from meshproof.lab.faults.steps.database_client import pod_path
 from meshproof.lab.faults.steps.objects import RestartPod
@@ -26,12 +26,12 @@ class RestartPodAfterwards:
     region: str
     path: str
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Do nothing."""
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Delete the pod."""
-        control.delete(self.region, self.path)
+        admin.delete(self.region, self.path)
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
@@ -45,9 +45,9 @@ def _missing_secret(lab: LabTopology) -> Fault:
     plan, region = database_of(lab.plan), lab.regions[-1].name
     namespace, pod = plan.namespace(region), pod_path(plan, region)
 
-    def cannot_mount(control: Control) -> bool:
-        uid = (control.get(region, pod) or {}).get("metadata", {}).get("uid")
-        events = (control.get(region, f"/api/v1/namespaces/{namespace}/events") or {})["items"]
+    def cannot_mount(admin: LabAdmin) -> bool:
+        uid = (admin.get(region, pod) or {}).get("metadata", {}).get("uid")
+        events = (admin.get(region, f"/api/v1/namespaces/{namespace}/events") or {})["items"]
         return any(
             (event["involvedObject"].get("uid"), event.get("reason")) == (uid, "FailedMount") for event in events
         )
@@ -85,7 +85,7 @@ def _wrong_certificates(lab: LabTopology) -> Iterator[Fault]:
         name="setup-certificate-ca",
         summary=f"the database in {region.name} serves a certificate from another CA",
         requirement="SEC-TLS-003",
-        steps=tls.serve_certificate(region, lambda _control: IssuedCertificate(*untrusted_certificate(names))),
+        steps=tls.serve_certificate(region, lambda _admin: IssuedCertificate(*untrusted_certificate(names))),
         names=("another CA", f"Issue the node certificate of {region.name}"),
     )
 

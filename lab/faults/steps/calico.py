@@ -11,8 +11,8 @@ from meshproof.analysis.routing.stability import STARTUP
 from meshproof.lab.calico.bird import BIRD_CONFIG, BIRD_SOCKET
 from meshproof.lab.calico.policy.seed import NAME
 from meshproof.lab.calico.resources import cluster_object
-from meshproof.lab.faults.control import wait_for
-from meshproof.lab.faults.model import Confirm, Control, Create, FaultError, RunCommand
+from meshproof.lab.faults.admin import wait_for
+from meshproof.lab.faults.model import Confirm, Create, FaultError, LabAdmin, RunCommand
 from meshproof.lab.faults.steps.database_client import pod_address
 from meshproof.lab.faults.steps.node import RunProcess, in_node, node_location, prints, route_exists, run_in_node
 from meshproof.lab.faults.steps.objects import EditObject
@@ -39,9 +39,9 @@ DATABASE = 'app == "cockroachdb"'
 Rules = list[dict[str, Any]]
 
 
-def birdcl(control: Control, node: LabNode, *args: str) -> str:
+def birdcl(admin: LabAdmin, node: LabNode, *args: str) -> str:
     """Run a `birdcl` command on a node and return its output."""
-    return control.run(node_location(node), in_node(node, *BIRDCL, *args)).out
+    return admin.run(node_location(node), in_node(node, *BIRDCL, *args)).out
 
 
 def session_name(peer: LabNode) -> str:
@@ -65,7 +65,7 @@ def restart_session_every(node: LabNode, peer: LabNode, *, seconds: int) -> RunP
     """Return a step that restarts a node's BGP session now, and then periodically."""
     restart = in_node(node, *BIRDCL, "restart", session_name(peer))
     loop = ("sh", "-c", f'while :; do "$@"; sleep {seconds}; done', "sh", *restart)
-    return RunProcess(node_location(node), lambda _control: loop)
+    return RunProcess(node_location(node), lambda _admin: loop)
 
 
 @dataclass(frozen=True)
@@ -74,17 +74,17 @@ class AwaitBirdUptime:
 
     node: LabNode
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Wait until BIRD has run for longer than its startup time."""
         uptime = timedelta(seconds=STARTUP + 5)
 
         def has_settled() -> bool:
-            clock = parse_clock(birdcl(control, self.node, "show", "status"))
+            clock = parse_clock(birdcl(admin, self.node, "show", "status"))
             return clock is not None and clock.now - clock.started > uptime
 
         wait_for(has_settled, 2 * uptime, f"BIRD on {self.node.name} to have run for {uptime}")
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Do nothing."""
 
 
@@ -108,29 +108,29 @@ class EditBirdConfig:
     replace: tuple[tuple[str, str], ...] = ()
     loaded: bool = True
 
-    def apply(self, control: Control) -> str:
+    def apply(self, admin: LabAdmin) -> str:
         """Edit the file and return its previous content."""
-        before = control.run(node_location(self.node), in_node(self.node, "cat", BIRD_CONFIG)).out
+        before = admin.run(node_location(self.node), in_node(self.node, "cat", BIRD_CONFIG)).out
         text = before
         for old, new in self.replace:
             if old not in text:
                 raise FaultError(f"{node_location(self.node)}: {BIRD_CONFIG} has no {old!r} to replace")
             text = text.replace(old, new)
-        self._write(control, f"{text}\n{self.append}\n")
+        self._write(admin, f"{text}\n{self.append}\n")
         if self.loaded:
-            self._load(control)
+            self._load(admin)
         return before
 
-    def heal(self, control: Control, saved: str) -> None:
+    def heal(self, admin: LabAdmin, saved: str) -> None:
         """Restore the file and reconfigure BIRD."""
-        self._write(control, saved)
-        self._load(control)
+        self._write(admin, saved)
+        self._load(admin)
 
-    def _write(self, control: Control, text: str) -> None:
-        control.run(node_location(self.node), in_node(self.node, "tee", BIRD_CONFIG), text=text)
+    def _write(self, admin: LabAdmin, text: str) -> None:
+        admin.run(node_location(self.node), in_node(self.node, "tee", BIRD_CONFIG), text=text)
 
-    def _load(self, control: Control) -> None:
-        output = birdcl(control, self.node, "configure")
+    def _load(self, admin: LabAdmin) -> None:
+        output = birdcl(admin, self.node, "configure")
         if "Reconfigur" not in output:
             raise FaultError(f"{node_location(self.node)}: BIRD rejected the configuration: {output}")
 
@@ -143,12 +143,10 @@ def reject_statement(prefix: object) -> str:
 def rejects_after_restart(node: LabNode, prefix: object) -> Confirm:
     """Confirm that bird.cfg is valid and rejects a prefix that is still in the FIB."""
 
-    def confirm(control: Control) -> bool:
-        is_valid = (
-            control.run(node_location(node), in_node(node, "bird", "-p", "-c", BIRD_CONFIG), check=False).code == 0
-        )
-        rejects = reject_statement(prefix) in control.run(node_location(node), in_node(node, "cat", BIRD_CONFIG)).out
-        return is_valid and rejects and route_exists(node, prefix)(control)
+    def confirm(admin: LabAdmin) -> bool:
+        is_valid = admin.run(node_location(node), in_node(node, "bird", "-p", "-c", BIRD_CONFIG), check=False).code == 0
+        rejects = reject_statement(prefix) in admin.run(node_location(node), in_node(node, "cat", BIRD_CONFIG)).out
+        return is_valid and rejects and route_exists(node, prefix)(admin)
 
     return confirm
 
@@ -156,8 +154,8 @@ def rejects_after_restart(node: LabNode, prefix: object) -> Confirm:
 def session_is_down(node: LabNode, peer: LabNode) -> Confirm:
     """Confirm that a node has no Established BGP session to a peer."""
 
-    def confirm(control: Control) -> bool:
-        rows = birdcl(control, node, "show", "protocols").splitlines()
+    def confirm(admin: LabAdmin) -> bool:
+        rows = birdcl(admin, node, "show", "protocols").splitlines()
         return not any(row.startswith(f"{session_name(peer)} ") and "Established" in row for row in rows)
 
     return confirm
@@ -244,9 +242,7 @@ def misspell_field(policy: dict[str, Any]) -> dict[str, Any]:
 
 def field_is_pruned(region: LabRegion) -> Confirm:
     """Confirm that the API server has pruned the field of `misspell_field`."""
-    return lambda control: (
-        "serviceAccount" not in (control.get(region.name, POLICY) or {})["spec"]["ingress"][0]["source"]
-    )
+    return lambda admin: "serviceAccount" not in (admin.get(region.name, POLICY) or {})["spec"]["ingress"][0]["source"]
 
 
 def revoke_pod_access(role: dict[str, Any]) -> dict[str, Any]:
@@ -262,17 +258,17 @@ class CreateNetworkSet:
     region: str
     remote: str
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Create the network set."""
-        manifest = cluster_object("GlobalNetworkSet", _SET, {"nets": [f"{pod_address(control, self.remote)}/32"]})
-        manifest["metadata"]["labels"] = (control.plan.policy or PolicyPlan()).labels(DATABASE_ROLE, self.remote)
-        control.create(self.region, _SETS, manifest)
+        manifest = cluster_object("GlobalNetworkSet", _SET, {"nets": [f"{pod_address(admin, self.remote)}/32"]})
+        manifest["metadata"]["labels"] = (admin.plan.policy or PolicyPlan()).labels(DATABASE_ROLE, self.remote)
+        admin.create(self.region, _SETS, manifest)
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Delete the network set."""
-        control.delete(self.region, f"{_SETS}/{_SET}")
+        admin.delete(self.region, f"{_SETS}/{_SET}")
 
-    def is_stale(self, control: Control) -> bool:
+    def is_stale(self, admin: LabAdmin) -> bool:
         """Confirm that the pod has a new IP that differs from the one in the set."""
-        address, network_set = pod_address(control, self.remote), control.get(self.region, f"{_SETS}/{_SET}")
+        address, network_set = pod_address(admin, self.remote), admin.get(self.region, f"{_SETS}/{_SET}")
         return bool(address and network_set and network_set["spec"]["nets"] != [f"{address}/32"])

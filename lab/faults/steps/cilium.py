@@ -10,8 +10,8 @@ from typing import Any
 from meshproof.lab.cilium.datapath import ROUTE_MTU, TUNNEL_DEVICE, TUNNEL_TABLE
 from meshproof.lab.cilium.policy.enforcer import TABLE
 from meshproof.lab.cilium.policy.seed import CLUSTER_KEY, NAME, NAMESPACE_KEY
-from meshproof.lab.faults.control import wait_for
-from meshproof.lab.faults.model import Confirm, Control, Create, Patch, Step
+from meshproof.lab.faults.admin import wait_for
+from meshproof.lab.faults.model import Confirm, Create, LabAdmin, Patch, Step
 from meshproof.lab.faults.steps.database_client import pod_address
 from meshproof.lab.faults.steps.node import node_location
 from meshproof.lab.faults.steps.objects import EditObject, all_of
@@ -55,24 +55,24 @@ class WithRestart:
     app: str = AGENT
     node: LabNode | None = None
 
-    def apply(self, control: Control) -> Any:
+    def apply(self, admin: LabAdmin) -> Any:
         """Apply the step and restart the pods."""
-        saved = self.change.apply(control)
-        self._restart(control)
+        saved = self.change.apply(admin)
+        self._restart(admin)
         return saved
 
-    def heal(self, control: Control, saved: Any) -> None:
+    def heal(self, admin: LabAdmin, saved: Any) -> None:
         """Revert the step and restart the pods."""
-        self.change.heal(control, saved)
-        self._restart(control)
+        self.change.heal(admin, saved)
+        self._restart(admin)
 
-    def _restart(self, control: Control) -> None:
-        before = self._pods(control)
+    def _restart(self, admin: LabAdmin) -> None:
+        before = self._pods(admin)
         for name, _ in before.values():
-            control.delete(self.region, f"{SYSTEM}/pods/{name}")
+            admin.delete(self.region, f"{SYSTEM}/pods/{name}")
 
         def restarted() -> bool:
-            current = self._pods(control)
+            current = self._pods(admin)
             return (
                 len(current) == len(before)
                 and not current.keys() & before.keys()
@@ -81,9 +81,9 @@ class WithRestart:
 
         wait_for(restarted, RESTART_TIMEOUT, f"the pods of {self.app} in {self.region} to restart")
 
-    def _pods(self, control: Control) -> dict[str, tuple[str, bool]]:
+    def _pods(self, admin: LabAdmin) -> dict[str, tuple[str, bool]]:
         """Return (name, ready) by pod UID."""
-        pods = (control.get(self.region, f"{SYSTEM}/pods?labelSelector=k8s-app={self.app}") or {})["items"]
+        pods = (admin.get(self.region, f"{SYSTEM}/pods?labelSelector=k8s-app={self.app}") or {})["items"]
         return {
             pod["metadata"]["uid"]: (pod["metadata"]["name"], is_ready(pod))
             for pod in pods
@@ -94,8 +94,8 @@ class WithRestart:
 def kvstores_run_on(region: LabRegion, nodes: list[str]) -> Confirm:
     """Confirm that the region's clustermesh-apiserver pods are Ready, and on exactly these nodes."""
 
-    def confirm(control: Control) -> bool:
-        pods = (control.get(region.name, f"{SYSTEM}/pods?labelSelector=k8s-app={KVSTORE}") or {})["items"]
+    def confirm(admin: LabAdmin) -> bool:
+        pods = (admin.get(region.name, f"{SYSTEM}/pods?labelSelector=k8s-app={KVSTORE}") or {})["items"]
         return all(map(is_ready, pods)) and [pod["spec"].get("nodeName") for pod in pods] == nodes
 
     return confirm
@@ -115,17 +115,17 @@ class CleanUpIdentities:
 
     region: str
 
-    def apply(self, control: Control) -> frozenset[str]:
+    def apply(self, admin: LabAdmin) -> frozenset[str]:
         """Return the names of the existing identities."""
-        return self._names(control)
+        return self._names(admin)
 
-    def heal(self, control: Control, saved: frozenset[str]) -> None:
+    def heal(self, admin: LabAdmin, saved: frozenset[str]) -> None:
         """Delete the identities created since `apply`."""
-        for name in sorted(self._names(control) - saved):
-            control.delete(self.region, f"{IDENTITIES}/{name}")
+        for name in sorted(self._names(admin) - saved):
+            admin.delete(self.region, f"{IDENTITIES}/{name}")
 
-    def _names(self, control: Control) -> frozenset[str]:
-        identities = (control.get(self.region, IDENTITIES) or {}).get("items", ())
+    def _names(self, admin: LabAdmin) -> frozenset[str]:
+        identities = (admin.get(self.region, IDENTITIES) or {}).get("items", ())
         return frozenset(identity["metadata"]["name"] for identity in identities)
 
 
@@ -142,30 +142,30 @@ class SetTunnelMapEntry:
     prefix: object
     route: str | None
 
-    def apply(self, control: Control) -> str:
+    def apply(self, admin: LabAdmin) -> str:
         """Change the entry and return the previous route."""
         show = ["ip", "route", "show", "table", str(TUNNEL_TABLE), "exact", str(self.prefix)]
-        before = control.run(node_location(self.node), show).out.strip()
+        before = admin.run(node_location(self.node), show).out.strip()
         if self.route is None:
-            self._route(control, "del", str(self.prefix))
+            self._route(admin, "del", str(self.prefix))
         else:
-            self._route(control, "replace", f"{self.prefix} {self.route}")
+            self._route(admin, "replace", f"{self.prefix} {self.route}")
         return before
 
-    def heal(self, control: Control, saved: str) -> None:
+    def heal(self, admin: LabAdmin, saved: str) -> None:
         """Restore the route."""
-        self._route(control, "replace", saved)
+        self._route(admin, "replace", saved)
 
-    def _route(self, control: Control, verb: str, args: str) -> None:
-        control.run(node_location(self.node), ["ip", "route", verb, *args.split(), "table", str(TUNNEL_TABLE)])
+    def _route(self, admin: LabAdmin, verb: str, args: str) -> None:
+        admin.run(node_location(self.node), ["ip", "route", verb, *args.split(), "table", str(TUNNEL_TABLE)])
 
 
 def tunnel_map_has(node: LabNode, prefix: object, text: str | None) -> Confirm:
     """Confirm that the tunnel map entry for a prefix contains `text`, or is absent if `text` is None."""
     show = ["ip", "route", "show", "table", str(TUNNEL_TABLE), "exact", str(prefix)]
 
-    def confirm(control: Control) -> bool:
-        output = control.run(node_location(node), show).out
+    def confirm(admin: LabAdmin) -> bool:
+        output = admin.run(node_location(node), show).out
         return not output.strip() if text is None else text in output
 
     return confirm
@@ -316,8 +316,8 @@ def rule_has(region: LabRegion, section: str, index: int, text: str, *, present:
     """Confirm that a policy rule is programmed and that its nftables rules contain, or lack, `text`."""
     mark = rule_comment(section, index)
 
-    def confirm(control: Control) -> bool:
-        lines = [line for line in region_ruleset(control, region, TABLE).splitlines() if mark in line]
+    def confirm(admin: LabAdmin) -> bool:
+        lines = [line for line in region_ruleset(admin, region, TABLE).splitlines() if mark in line]
         return bool(lines) and any(text in line for line in lines) is present
 
     return confirm
@@ -326,9 +326,9 @@ def rule_has(region: LabRegion, section: str, index: int, text: str, *, present:
 def peer_is_unknown(region: LabRegion, remote: LabRegion) -> Confirm:
     """Confirm that a region's policy rules lack the IP of the remote region's first database pod."""
 
-    def confirm(control: Control) -> bool:
-        address = pod_address(control, remote.name)
-        ruleset = region_ruleset(control, region, TABLE)
+    def confirm(admin: LabAdmin) -> bool:
+        address = pod_address(admin, remote.name)
+        ruleset = region_ruleset(admin, region, TABLE)
         return bool(address) and "chain ingress-" in ruleset and f"{address}," not in ruleset.replace(" }", ",")
 
     return confirm

@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from meshproof.lab.faults.model import Control, FaultError, NftFilter
+from meshproof.lab.faults.model import FaultError, LabAdmin, NftFilter
 from meshproof.lab.faults.steps.node import chain, kernel_routes
 from meshproof.lab.network.cloud import TABLE, rule_text, security_group
 from meshproof.lab.topology import AZURE, LabRegion, LabTopology
@@ -23,22 +23,22 @@ class EditRouterChain:
     chain: str
     change: ChainEdit
 
-    def apply(self, control: Control) -> str:
+    def apply(self, admin: LabAdmin) -> str:
         """Edit the chain and return its previous listing."""
         listing = ["nft", "-n", "list", "chain", self.family, TABLE, self.chain]
-        before = control.run(router_location(self.region), listing).out
+        before = admin.run(router_location(self.region), listing).out
         if (after := self.change(before)) == before:
             raise FaultError(f"{router_location(self.region)}: the edit does not change the chain {self.chain}")
-        self._load(control, after)
+        self._load(admin, after)
         return before
 
-    def heal(self, control: Control, saved: str) -> None:
+    def heal(self, admin: LabAdmin, saved: str) -> None:
         """Restore the chain."""
-        self._load(control, saved)
+        self._load(admin, saved)
 
-    def _load(self, control: Control, text: str) -> None:
+    def _load(self, admin: LabAdmin, text: str) -> None:
         flush = f"flush chain {self.family} {TABLE} {self.chain}\n"
-        control.run(router_location(self.region), ["nft", "-f", "-"], text=flush + text)
+        admin.run(router_location(self.region), ["nft", "-f", "-"], text=flush + text)
 
 
 @dataclass(frozen=True)
@@ -49,19 +49,19 @@ class ChangeVpcRoute:
     destination: str
     via: LabRegion | None
 
-    def apply(self, control: Control) -> str:
+    def apply(self, admin: LabAdmin) -> str:
         """Change the route and return the previous one."""
         location = router_location(self.region)
-        before = control.run(location, ["ip", "-4", "route", "show", "exact", self.destination]).out.strip()
-        control.run(location, ["ip", "route", "del", *before.split()])
+        before = admin.run(location, ["ip", "-4", "route", "show", "exact", self.destination]).out.strip()
+        admin.run(location, ["ip", "route", "del", *before.split()])
         if self.via is not None:
-            (hop,) = kernel_routes(control, location, str(self.via.plan.network))
-            control.run(location, ["ip", "route", "add", self.destination, "via", hop["gateway"]])
+            (hop,) = kernel_routes(admin, location, str(self.via.plan.network))
+            admin.run(location, ["ip", "route", "add", self.destination, "via", hop["gateway"]])
         return before
 
-    def heal(self, control: Control, saved: str) -> None:
+    def heal(self, admin: LabAdmin, saved: str) -> None:
         """Restore the route."""
-        control.run(router_location(self.region), ["ip", "route", "replace", *saved.split()])
+        admin.run(router_location(self.region), ["ip", "route", "replace", *saved.split()])
 
 
 @dataclass(frozen=True)
@@ -71,21 +71,21 @@ class SetLinkDown:
     region: LabRegion
     device: str
 
-    def apply(self, control: Control) -> list[str]:
+    def apply(self, admin: LabAdmin) -> list[str]:
         """Set the link down and return its routes."""
         location = router_location(self.region)
-        routes = control.run(location, ["ip", "-4", "route", "show", "dev", self.device, "proto", "boot"]).out
-        control.run(location, ["ip", "link", "set", self.device, "down"])
+        routes = admin.run(location, ["ip", "-4", "route", "show", "dev", self.device, "proto", "boot"]).out
+        admin.run(location, ["ip", "link", "set", self.device, "down"])
         return routes.splitlines()
 
-    def heal(self, control: Control, saved: list[str]) -> None:
+    def heal(self, admin: LabAdmin, saved: list[str]) -> None:
         """Set the link up and restore its routes."""
         commands = [f"link set {self.device} up", *(f"route replace {route} dev {self.device}" for route in saved)]
-        control.run(router_location(self.region), ["ip", "-batch", "-"], text="\n".join(commands) + "\n")
+        admin.run(router_location(self.region), ["ip", "-batch", "-"], text="\n".join(commands) + "\n")
 
 
 def router_location(region: LabRegion) -> str:
-    """Return the `Control.run` location of a region's VPC router."""
+    """Return the `LabAdmin.run` location of a region's VPC router."""
     return f"{region.name}/vpc"
 
 

@@ -13,8 +13,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.certificates import PrivateKey, certificate_pem, key_pem, named, new_key
-from meshproof.lab.faults.control import wait_for
-from meshproof.lab.faults.model import Confirm, Control, Fault, FaultError, NftFilter, Step
+from meshproof.lab.faults.admin import wait_for
+from meshproof.lab.faults.model import Confirm, Fault, FaultError, LabAdmin, NftFilter, Step
 from meshproof.lab.faults.steps.database_client import (
     call_patroni,
     parse_rows,
@@ -54,16 +54,16 @@ class RunSql:
     replicated: bool = False
     database: str = "postgres"
 
-    def apply(self, control: Control) -> str:
+    def apply(self, admin: LabAdmin) -> str:
         """Run `inject` and return the region in which it ran."""
-        region = self.region or primary_region(control)
-        run_sql(control, region, *self.inject, database=self.database)
+        region = self.region or primary_region(admin)
+        run_sql(admin, region, *self.inject, database=self.database)
         return region
 
-    def heal(self, control: Control, saved: str) -> None:
+    def heal(self, admin: LabAdmin, saved: str) -> None:
         """Run `revert`."""
-        region = primary_region(control) if self.replicated else saved
-        run_sql(control, region, *self.revert, database=self.database)
+        region = primary_region(admin) if self.replicated else saved
+        run_sql(admin, region, *self.revert, database=self.database)
 
 
 _MAX_FILE_BYTES = 1_000_000
@@ -80,44 +80,44 @@ class WriteMemberFile:
 
     region: str
     path: str
-    change: Callable[[Control, str | None], str]
+    change: Callable[[LabAdmin, str | None], str]
 
-    def apply(self, control: Control) -> str | None:
+    def apply(self, admin: LabAdmin) -> str | None:
         """Write the file and return its previous content."""
         # Before PostgreSQL 16, `missing_ok` requires an offset and a length.
         query = f"SELECT pg_read_file('{self.path}', 0, {_MAX_FILE_BYTES}, true)"
-        rows = parse_rows(run_sql(control, self.region, query))
+        rows = parse_rows(run_sql(admin, self.region, query))
         before: str | None = rows[0][0]
-        self._write(control, self.change(control, before))
+        self._write(admin, self.change(admin, before))
         return before
 
-    def heal(self, control: Control, saved: str | None) -> None:
+    def heal(self, admin: LabAdmin, saved: str | None) -> None:
         """Restore or remove the file."""
         if saved is None:
-            run_sql(control, self.region, _copy_to_program(f"rm -f {self.path}"), RELOAD)
+            run_sql(admin, self.region, _copy_to_program(f"rm -f {self.path}"), RELOAD)
         else:
-            self._write(control, saved)
+            self._write(admin, saved)
 
-    def _write(self, control: Control, text: str) -> None:
+    def _write(self, admin: LabAdmin, text: str) -> None:
         lines = "$line$" + "$line$, $line$".join(text.splitlines()) + "$line$"
         statement = f"COPY (SELECT unnest(ARRAY[{lines}])) TO PROGRAM 'cat > {self.path}; chmod 600 {self.path}'"
-        run_sql(control, self.region, statement, RELOAD)
+        run_sql(admin, self.region, statement, RELOAD)
 
 
 def prepend_hba_rules(region: str, *rules: str) -> WriteMemberFile:
     """Return a step that prepends rules to a member's pg_hba.conf."""
-    return WriteMemberFile(region, HBA_FILE, lambda _control, old: "\n".join([*rules, old or ""]) + "\n")
+    return WriteMemberFile(region, HBA_FILE, lambda _admin, old: "\n".join([*rules, old or ""]) + "\n")
 
 
 def has_hba_rule(region: str, kind: str, method: str) -> Confirm:
     """Confirm that pg_hba.conf has a rule of this connection type ("hostssl") and method ("trust")."""
     query = f"SELECT count(*) FROM pg_hba_file_rules WHERE type = '{kind}' AND auth_method = '{method}'"  # noqa: S608
-    return lambda control: parse_rows(run_sql(control, region, query, check=False)) not in ([], [[0]])
+    return lambda admin: parse_rows(run_sql(admin, region, query, check=False)) not in ([], [[0]])
 
 
 def succeeds_in_container(region: str, command: str) -> Confirm:
     """Confirm that a shell command exits with 0 in a member's container."""
-    return lambda control: run_sql(control, region, _copy_to_program(command), check=False).code == 0
+    return lambda admin: run_sql(admin, region, _copy_to_program(command), check=False).code == 0
 
 
 def _copy_to_program(command: str) -> str:
@@ -157,7 +157,7 @@ class IssuedCertificate:
 
 
 def issue_certificate(
-    control: Control,
+    admin: LabAdmin,
     common_name: str,
     names: Iterable[str],
     *,
@@ -165,7 +165,7 @@ def issue_certificate(
     usages: Sequence[x509.ObjectIdentifier] = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH),
 ) -> IssuedCertificate:
     """Issue a certificate from the database CA with `names` and 127.0.0.1 as SANs, expiring in `days` days."""
-    directory = control.pki / "database"
+    directory = admin.pki / "database"
     ca = x509.load_pem_x509_certificate((directory / "ca.pem").read_bytes())
     ca_key = serialization.load_pem_private_key((directory / "ca-key.pem").read_bytes(), password=None)
     if not isinstance(ca_key, PrivateKey):
@@ -188,24 +188,24 @@ class PatchPatroniConfig:
 
     settings: Mapping[str, Any]
 
-    def apply(self, control: Control) -> dict[str, Any]:
+    def apply(self, admin: LabAdmin) -> dict[str, Any]:
         """Patch the settings and return their previous values."""
-        before = self._request(control, "GET", None)
-        self._request(control, "PATCH", dict(self.settings))
-        wait_for(lambda: self._is_active(control), RESTART_TIMEOUT, f"Patroni to report {self.settings}")
+        before = self._request(admin, "GET", None)
+        self._request(admin, "PATCH", dict(self.settings))
+        wait_for(lambda: self._is_active(admin), RESTART_TIMEOUT, f"Patroni to report {self.settings}")
         return {name: before.get(name) for name in self.settings}
 
-    def heal(self, control: Control, saved: dict[str, Any]) -> None:
+    def heal(self, admin: LabAdmin, saved: dict[str, Any]) -> None:
         """Restore the previous values."""
-        self._request(control, "PATCH", saved)
+        self._request(admin, "PATCH", saved)
 
-    def _is_active(self, control: Control) -> bool:
-        config = self._request(control, "GET", None)
+    def _is_active(self, admin: LabAdmin) -> bool:
+        config = self._request(admin, "GET", None)
         return all(config.get(name) == value for name, value in self.settings.items())
 
-    def _request(self, control: Control, method: str, body: dict[str, Any] | None) -> dict[str, Any]:
-        for region in control.plan.regions:
-            if config := call_patroni(control, region.name, "/config", method=method, body=body):
+    def _request(self, admin: LabAdmin, method: str, body: dict[str, Any] | None) -> dict[str, Any]:
+        for region in admin.plan.regions:
+            if config := call_patroni(admin, region.name, "/config", method=method, body=body):
                 return config
         raise FaultError("no database member responds on the Patroni REST API")
 
@@ -223,37 +223,37 @@ class ReconfigureMember:
     change: Callable[[dict[str, Any]], None]
     wipe_data: bool = False
 
-    def apply(self, control: Control) -> dict[str, Any]:
+    def apply(self, admin: LabAdmin) -> dict[str, Any]:
         """Edit the ConfigMap, recreate the pod, and return the previous ConfigMap."""
-        before = control.get(self.region, self._path(control))
+        before = admin.get(self.region, self._path(admin))
         if before is None:
             raise FaultError(f"{self.region}: the database has no ConfigMap")
         ((file, text),) = before["data"].items()
         settings = yaml.safe_load(text)
         self.change(settings)
-        control.patch(self.region, self._path(control), {"data": {file: yaml.safe_dump(settings, sort_keys=False)}})
-        self._restart(control)
+        admin.patch(self.region, self._path(admin), {"data": {file: yaml.safe_dump(settings, sort_keys=False)}})
+        self._restart(admin)
         return before
 
-    def heal(self, control: Control, saved: dict[str, Any]) -> None:
+    def heal(self, admin: LabAdmin, saved: dict[str, Any]) -> None:
         """Restore the ConfigMap and recreate the pod."""
-        control.replace(self.region, self._path(control), saved)
-        self._restart(control)
+        admin.replace(self.region, self._path(admin), saved)
+        self._restart(admin)
 
-    def _path(self, control: Control) -> str:
-        plan = database_of(control.plan)
+    def _path(self, admin: LabAdmin) -> str:
+        plan = database_of(admin.plan)
         return f"/api/v1/namespaces/{plan.namespace(self.region)}/configmaps/{plan.service}"
 
-    def _restart(self, control: Control) -> None:
-        plan = database_of(control.plan)
+    def _restart(self, admin: LabAdmin) -> None:
+        plan = database_of(admin.plan)
         pod = pod_path(plan, self.region)
-        before = _uid(control.get(self.region, pod))
+        before = _uid(admin.get(self.region, pod))
         if self.wipe_data:
-            run_sql(control, self.region, _copy_to_program(f"rm -rf {_DATA_DIRECTORY}/*"), check=False)
-        control.delete(self.region, pod)
+            run_sql(admin, self.region, _copy_to_program(f"rm -rf {_DATA_DIRECTORY}/*"), check=False)
+        admin.delete(self.region, pod)
 
         def recreated() -> bool:
-            current = control.get(self.region, pod)
+            current = admin.get(self.region, pod)
             return _uid(current) not in ("", before) and is_ready(current or {})
 
         wait_for(recreated, RESTART_TIMEOUT, f"{self.region}/{plan.service}-0 to become Ready")
@@ -271,18 +271,18 @@ class TagStandbys:
     tags: Callable[[str], Mapping[str, Any]]
     limit: int | None = None
 
-    def apply(self, control: Control) -> dict[str, dict[str, Any]]:
+    def apply(self, admin: LabAdmin) -> dict[str, dict[str, Any]]:
         """Restart the standbys and return their previous ConfigMaps by region."""
-        tags = self.tags(primary_region(control))
+        tags = self.tags(primary_region(admin))
         return {
-            region: ReconfigureMember(region, lambda settings: settings["tags"].update(tags)).apply(control)
-            for region in standby_regions(control)[: self.limit]
+            region: ReconfigureMember(region, lambda settings: settings["tags"].update(tags)).apply(admin)
+            for region in standby_regions(admin)[: self.limit]
         }
 
-    def heal(self, control: Control, saved: dict[str, dict[str, Any]]) -> None:
+    def heal(self, admin: LabAdmin, saved: dict[str, dict[str, Any]]) -> None:
         """Restart the standbys with their previous tags."""
         for region, before in saved.items():
-            ReconfigureMember(region, lambda settings: None).heal(control, before)
+            ReconfigureMember(region, lambda settings: None).heal(admin, before)
 
 
 @dataclass(frozen=True)
@@ -297,21 +297,21 @@ class FilterStandby:
     pod: str
     matches: tuple[str, ...]
 
-    def apply(self, control: Control) -> str:
+    def apply(self, admin: LabAdmin) -> str:
         """Load the filter and return its location."""
-        standbys = standby_regions(control)
-        region = next((region.name for region in reversed(control.plan.regions) if region.name in standbys), None)
+        standbys = standby_regions(admin)
+        region = next((region.name for region in reversed(admin.plan.regions) if region.name in standbys), None)
         if region is None:
             raise FaultError("the database has no standby")
-        location = f"{region}/{database_of(control.plan).namespace(region)}/{self.pod}"
-        remote_cidrs = ", ".join(str(other.pod_cidr) for other in control.plan.others(region))
+        location = f"{region}/{database_of(admin.plan).namespace(region)}/{self.pod}"
+        remote_cidrs = ", ".join(str(other.pod_cidr) for other in admin.plan.others(region))
         rules = "; ".join(f"ip daddr {{ {remote_cidrs} }} {match} drop" for match in self.matches)
-        NftFilter(location, chain("output", rules)).apply(control)
+        NftFilter(location, chain("output", rules)).apply(admin)
         return location
 
-    def heal(self, control: Control, saved: str) -> None:
+    def heal(self, admin: LabAdmin, saved: str) -> None:
         """Remove the filter."""
-        NftFilter(saved, "").heal(control, None)
+        NftFilter(saved, "").heal(admin, None)
 
 
 RESTART_TIMEOUT = timedelta(seconds=90)
@@ -327,16 +327,16 @@ class SuspendMember:
 
     region: str
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Send SIGSTOP."""
-        self._signal(control, "SIGSTOP")
+        self._signal(admin, "SIGSTOP")
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Send SIGCONT."""
-        self._signal(control, "SIGCONT")
+        self._signal(admin, "SIGCONT")
 
-    def _signal(self, control: Control, name: str) -> None:
-        control.run(pod_location(database_of(control.plan), self.region), python(_SIGNAL_SCRIPT, name))
+    def _signal(self, admin: LabAdmin, name: str) -> None:
+        admin.run(pod_location(database_of(admin.plan), self.region), python(_SIGNAL_SCRIPT, name))
 
 
 _SIGNAL_SCRIPT = """
@@ -360,21 +360,21 @@ class BlockClientFailover:
 
     lab: LabTopology
 
-    def apply(self, control: Control) -> tuple[NftFilter, ...]:
+    def apply(self, admin: LabAdmin) -> tuple[NftFilter, ...]:
         """Load a filter on every node of the primary's region and return the filters."""
-        region = self.lab.region(primary_region(control))
-        remote_cidrs = ", ".join(str(other.pod_cidr) for other in control.plan.others(region.name))
-        clients = f"ip saddr {region.plan.pod_cidr} ip saddr != {pod_address(control, region.name)}"
-        port = database_of(control.plan).sql_port
+        region = self.lab.region(primary_region(admin))
+        remote_cidrs = ", ".join(str(other.pod_cidr) for other in admin.plan.others(region.name))
+        clients = f"ip saddr {region.plan.pod_cidr} ip saddr != {pod_address(admin, region.name)}"
+        port = database_of(admin.plan).sql_port
         filters = drop_in_region(region, f"{clients} ip daddr {{ {remote_cidrs} }} tcp dport {port} {SYN}")
         for step in filters:
-            step.apply(control)
+            step.apply(admin)
         return filters
 
-    def heal(self, control: Control, saved: tuple[NftFilter, ...]) -> None:
+    def heal(self, admin: LabAdmin, saved: tuple[NftFilter, ...]) -> None:
         """Remove the filters."""
         for step in saved:
-            step.heal(control, None)
+            step.heal(admin, None)
 
 
 def kill_on_peer_loss(plan: DatabasePlan, region: str, other: str) -> RunProcess:
@@ -383,8 +383,8 @@ def kill_on_peer_loss(plan: DatabasePlan, region: str, other: str) -> RunProcess
     A single failed connection is ignored, because a busy host can cause it.
     """
 
-    def command(control: Control) -> Sequence[str]:
-        return python(_KILL_ON_PEER_LOSS_SCRIPT, pod_address(control, other), str(plan.sql_port), _SIGNAL_SCRIPT)
+    def command(admin: LabAdmin) -> Sequence[str]:
+        return python(_KILL_ON_PEER_LOSS_SCRIPT, pod_address(admin, other), str(plan.sql_port), _SIGNAL_SCRIPT)
 
     return RunProcess(pod_location(plan, region), command)
 
@@ -411,7 +411,7 @@ def database_fault(
     summary: str,
     requirement: str,
     *steps: Step,
-    confirm: Confirm = lambda _control: True,
+    confirm: Confirm = lambda _admin: True,
     follows: Iterable[str] = (),
     layer: Layer | None = None,
 ) -> Fault:

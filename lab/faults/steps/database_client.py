@@ -7,7 +7,7 @@ from typing import Any
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.lab.database.certificates import SUPERUSER
-from meshproof.lab.faults.model import CommandOutput, Confirm, Control
+from meshproof.lab.faults.model import CommandOutput, Confirm, LabAdmin
 from meshproof.lab.kube.objects import is_ready
 from meshproof.model.facts import COCKROACHDB
 from meshproof.model.plan import DatabasePlan
@@ -17,7 +17,7 @@ _HEALTHY_STATES = ("running", "streaming")
 
 
 def pod_location(plan: DatabasePlan, region: str) -> str:
-    """Return the `Control.run` location of a region's first database pod."""
+    """Return the `LabAdmin.run` location of a region's first database pod."""
     return f"{region}/{plan.namespace(region)}/{plan.service}-0"
 
 
@@ -26,21 +26,21 @@ def pod_path(plan: DatabasePlan, region: str) -> str:
     return f"/api/v1/namespaces/{plan.namespace(region)}/pods/{plan.service}-0"
 
 
-def pod_address(control: Control, region: str) -> str:
+def pod_address(admin: LabAdmin, region: str) -> str:
     """Return the IP of a region's first database pod, or "" if it has none."""
-    pod = control.get(region, pod_path(database_of(control.plan), region)) or {}
+    pod = admin.get(region, pod_path(database_of(admin.plan), region)) or {}
     return str(pod.get("status", {}).get("podIP", ""))
 
 
 def run_sql(
-    control: Control, region: str, *statements: str, check: bool = True, database: str = "postgres"
+    admin: LabAdmin, region: str, *statements: str, check: bool = True, database: str = "postgres"
 ) -> CommandOutput:
     """Run statements on a region's member as the superuser, in autocommit mode. Stdout has one JSON row per line.
 
     The loopback connection does not verify the server certificate, because a fault may have replaced it.
     """
-    plan = database_of(control.plan)
-    directory = control.pki / "database"
+    plan = database_of(admin.plan)
+    directory = admin.pki / "database"
     params = {
         "host": plan.pod_fqdn(region, f"{plan.service}-0"),
         "port": plan.sql_port,
@@ -53,7 +53,7 @@ def run_sql(
         "statements": statements,
     }
     argv = [sys.executable, "-I", "-c", _SQL_SCRIPT]
-    return control.run(pod_location(plan, region), argv, text=json.dumps(params), check=check)
+    return admin.run(pod_location(plan, region), argv, text=json.dumps(params), check=check)
 
 
 def parse_rows(result: CommandOutput) -> list[list[Any]]:
@@ -63,13 +63,13 @@ def parse_rows(result: CommandOutput) -> list[list[Any]]:
 
 def query_returns(query: str, value: object, region: str = "") -> Confirm:
     """Confirm that a query returns a single value on a region's member, by default on the primary."""
-    return lambda control: parse_rows(run_sql(control, region or primary_region(control), query)) == [[value]]
+    return lambda admin: parse_rows(run_sql(admin, region or primary_region(admin), query)) == [[value]]
 
 
-def call_patroni(control: Control, region: str, path: str, *, method: str = "GET", body: Any = None) -> dict[str, Any]:
+def call_patroni(admin: LabAdmin, region: str, path: str, *, method: str = "GET", body: Any = None) -> dict[str, Any]:
     """Call a member's Patroni REST API with the node certificate. Return the JSON response, or {} if there is none."""
-    plan = database_of(control.plan)
-    directory = control.pki / "database"
+    plan = database_of(admin.plan)
+    directory = admin.pki / "database"
     params = {
         "url": f"https://127.0.0.1:{plan.console_port}{path}",
         "ca": str(directory / "ca.pem"),
@@ -78,7 +78,7 @@ def call_patroni(control: Control, region: str, path: str, *, method: str = "GET
         "method": method,
         "body": body,
     }
-    result = control.run(
+    result = admin.run(
         pod_location(plan, region), [sys.executable, "-I", "-c", _HTTP_SCRIPT], text=json.dumps(params), check=False
     )
     try:
@@ -88,17 +88,17 @@ def call_patroni(control: Control, region: str, path: str, *, method: str = "GET
     return response
 
 
-def list_members(control: Control) -> list[dict[str, Any]]:
+def list_members(admin: LabAdmin) -> list[dict[str, Any]]:
     """Return the `members` of Patroni's /cluster from the first member that responds."""
-    for region in control.plan.regions:
-        if entries := call_patroni(control, region.name, "/cluster").get("members"):
+    for region in admin.plan.regions:
+        if entries := call_patroni(admin, region.name, "/cluster").get("members"):
             return list(entries)
     return []
 
 
-def member_tags(control: Control, tag: str) -> list[Any]:
+def member_tags(admin: LabAdmin, tag: str) -> list[Any]:
     """Return each member's value of a Patroni tag, or None for a member without it."""
-    return [(member.get("tags") or {}).get(tag) for member in list_members(control)]
+    return [(member.get("tags") or {}).get(tag) for member in list_members(admin)]
 
 
 def _region_of(member: dict[str, Any]) -> str:
@@ -106,27 +106,27 @@ def _region_of(member: dict[str, Any]) -> str:
     return str(member["name"]).partition(".")[2]
 
 
-def primary_region(control: Control) -> str:
+def primary_region(admin: LabAdmin) -> str:
     """Return the primary's region, or "" if there is no primary."""
-    leaders = (member for member in list_members(control) if member.get("role") in ("leader", "primary", "master"))
+    leaders = (member for member in list_members(admin) if member.get("role") in ("leader", "primary", "master"))
     return next((_region_of(member) for member in leaders), "")
 
 
-def standby_regions(control: Control) -> Sequence[str]:
+def standby_regions(admin: LabAdmin) -> Sequence[str]:
     """Return the regions of the standbys."""
-    leader = primary_region(control)
-    regions = [_region_of(member) for member in list_members(control)]
+    leader = primary_region(admin)
+    regions = [_region_of(member) for member in list_members(admin)]
     return [region for region in regions if region != leader]
 
 
 def has_failed_over(lost: str) -> Confirm:
     """Confirm that neither the primary nor its synchronous standby is in a lost region. That takes Patroni's TTL."""
 
-    def confirm(control: Control) -> bool:
-        if database_of(control.plan).engine == COCKROACHDB:
+    def confirm(admin: LabAdmin) -> bool:
+        if database_of(admin.plan).engine == COCKROACHDB:
             return True
-        other = next(region.name for region in control.plan.regions if region.name != lost)
-        members = call_patroni(control, other, "/cluster").get("members", ())
+        other = next(region.name for region in admin.plan.regions if region.name != lost)
+        members = call_patroni(admin, other, "/cluster").get("members", ())
         roles = {member.get("role") for member in members if member.get("state") in _HEALTHY_STATES}
         is_listed = any(_region_of(member) == lost for member in members)
         return not is_listed and roles >= {"leader", "sync_standby"}
@@ -134,19 +134,19 @@ def has_failed_over(lost: str) -> Confirm:
     return confirm
 
 
-def database_health_error(control: Control) -> str:
+def database_health_error(admin: LabAdmin) -> str:
     """Return why the database is not healthy and fully replicated, or "" if it is."""
-    plan = database_of(control.plan)
-    for region in control.plan.regions:
+    plan = database_of(admin.plan)
+    for region in admin.plan.regions:
         for ordinal in range(plan.replicas):
             path = f"/api/v1/namespaces/{plan.namespace(region.name)}/pods/{plan.service}-{ordinal}"
-            if not is_ready(control.get(region.name, path) or {}):
+            if not is_ready(admin.get(region.name, path) or {}):
                 return f"pod {region.name}/{plan.service}-{ordinal} is not ready"
     if plan.engine == COCKROACHDB:
         return ""
-    cluster = list_members(control)
-    if len(cluster) < len(control.plan.regions):
-        return f"{len(cluster)} of {len(control.plan.regions)} members are known"
+    cluster = list_members(admin)
+    if len(cluster) < len(admin.plan.regions):
+        return f"{len(cluster)} of {len(admin.plan.regions)} members are known"
     lagging = [
         member["name"] for member in cluster if member.get("state") not in _HEALTHY_STATES or member.get("lag", 0) != 0
     ]
@@ -156,7 +156,7 @@ def database_health_error(control: Control) -> str:
         return "members are on different timelines"
     if not any(member.get("role") == "sync_standby" for member in cluster):
         return "no standby is synchronous"
-    return "" if primary_region(control) else "there is no primary"
+    return "" if primary_region(admin) else "there is no primary"
 
 
 _SQL_SCRIPT = """

@@ -17,7 +17,7 @@ from meshproof.lab.access import python_module
 from meshproof.lab.cilium.connection import EtcdTarget, TlsCredentials
 from meshproof.lab.cilium.etcd import EtcdClient
 from meshproof.lab.cilium.keys import ADDRESSES, SERVICES
-from meshproof.lab.faults.model import Confirm, Control
+from meshproof.lab.faults.model import Confirm, LabAdmin
 from meshproof.lab.faults.steps.node import Reaction, RunProcess, node_location
 from meshproof.lab.topology import LabRegion
 
@@ -33,43 +33,43 @@ class PutKvstoreKey:
     key: str
     value: str
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Put the key."""
-        _run(control, self.region, "put", self.key, self.value)
+        _run(admin, self.region, "put", self.key, self.value)
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Delete the key."""
-        _run(control, self.region, "delete", self.key)
+        _run(admin, self.region, "delete", self.key)
 
 
 def remove_key(region: LabRegion, key: str) -> Reaction:
     """Return the reaction that deletes a key, and later restores its current value."""
 
-    def commands(control: Control) -> tuple[Sequence[str], Sequence[str]]:
-        value = _run(control, region, "get", key)
-        return _command(control, region, "delete", key), _command(control, region, "put", key, value)
+    def commands(admin: LabAdmin) -> tuple[Sequence[str], Sequence[str]]:
+        value = _run(admin, region, "get", key)
+        return _command(admin, region, "delete", key), _command(admin, region, "put", key, value)
 
     return commands
 
 
 def restore_deleted(region: LabRegion, kind: str) -> RunProcess:
     """Return a step that restores the "addresses" of deleted pods, or the "backends" removed from Services."""
-    return RunProcess(node_location(region.nodes[0]), lambda control: _command(control, region, kind))
+    return RunProcess(node_location(region.nodes[0]), lambda admin: _command(admin, region, kind))
 
 
 def is_restoring(region: LabRegion) -> Confirm:
     """Confirm that `restore_deleted` will see every further change."""
-    return lambda control: bool(_run(control, region, "get", _RUNNING))
+    return lambda admin: bool(_run(admin, region, "get", _RUNNING))
 
 
-def _command(control: Control, region: LabRegion, *action: str) -> list[str]:
-    directory = control.pki / "mesh" / str(region.plan.cluster_name)
+def _command(admin: LabAdmin, region: LabRegion, *action: str) -> list[str]:
+    directory = admin.pki / "mesh" / str(region.plan.cluster_name)
     server = region.kvstore_host, str(region.nodes[0].address), str(region.kvstore_port)
     return python_module(__name__, str(directory), *server, *action)
 
 
-def _run(control: Control, region: LabRegion, *action: str) -> str:
-    return control.run(node_location(region.nodes[0]), _command(control, region, *action)).out
+def _run(admin: LabAdmin, region: LabRegion, *action: str) -> str:
+    return admin.run(node_location(region.nodes[0]), _command(admin, region, *action)).out
 
 
 async def _get(client: EtcdClient, key: str) -> None:

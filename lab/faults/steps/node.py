@@ -9,8 +9,8 @@ from ipaddress import IPv4Address
 from typing import Any
 
 from meshproof.kube.objects import is_ready
-from meshproof.lab.faults.control import wait_for
-from meshproof.lab.faults.model import PLANTED_TABLE, Confirm, Control, Delete, NftFilter, RunCommand
+from meshproof.lab.faults.admin import wait_for
+from meshproof.lab.faults.model import PLANTED_TABLE, Confirm, Delete, LabAdmin, NftFilter, RunCommand
 from meshproof.lab.runtime.namespace_exec import command_at
 from meshproof.lab.topology import INTERNET, LabNode, LabRegion
 from meshproof.probes.runtime.deploy import INIT_SCRIPT
@@ -20,7 +20,7 @@ SYN = "tcp flags & (syn | ack) == syn"
 
 
 def node_location(node: LabNode) -> str:
-    """Return the `Control.run` location of a node."""
+    """Return the `LabAdmin.run` location of a node."""
     return f"{node.region}/{node.alias}"
 
 
@@ -49,17 +49,17 @@ class DeviceDown:
     location: str
     device: str
 
-    def apply(self, control: Control) -> list[str]:
+    def apply(self, admin: LabAdmin) -> list[str]:
         """Take the device down, and return the routes that neither the kernel nor BIRD would add again."""
-        routes = control.run(self.location, ["ip", "route", "show", "dev", self.device]).out.splitlines()
-        control.run(self.location, ["ip", "link", "set", self.device, "down"])
+        routes = admin.run(self.location, ["ip", "route", "show", "dev", self.device]).out.splitlines()
+        admin.run(self.location, ["ip", "link", "set", self.device, "down"])
         return [route for route in routes if "proto bird" not in route]
 
-    def heal(self, control: Control, saved: list[str]) -> None:
+    def heal(self, admin: LabAdmin, saved: list[str]) -> None:
         """Bring the device up with its saved routes. One through a gateway needs the route to that gateway first."""
-        control.run(self.location, ["ip", "link", "set", self.device, "up"])
+        admin.run(self.location, ["ip", "link", "set", self.device, "up"])
         for route in sorted(saved, key=lambda route: " via " in route):
-            control.run(self.location, ["ip", "route", "replace", *route.split(), "dev", self.device])
+            admin.run(self.location, ["ip", "route", "replace", *route.split(), "dev", self.device])
 
 
 @dataclass(frozen=True)
@@ -68,19 +68,19 @@ class RegisterAgain:
 
     node: LabNode
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Delete the Node, and create it before the pod garbage collector notices."""
-        before = Delete(self.node.region, node_path(self.node)).apply(control)
+        before = Delete(self.node.region, node_path(self.node)).apply(admin)
         metadata = {key: before["metadata"][key] for key in ("name", "labels", "annotations")}
-        control.create(self.node.region, "/api/v1/nodes", before | {"metadata": metadata})
+        admin.create(self.node.region, "/api/v1/nodes", before | {"metadata": metadata})
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Do nothing: the Node gets old by itself."""
 
 
 def node_is_not_ready(node: LabNode) -> Confirm:
     """Confirm that Kubernetes has noticed the loss of a kubelet, which takes about 50 s."""
-    return lambda control: not is_ready(control.get(node.region, f"/api/v1/nodes/{node.name}") or {})
+    return lambda admin: not is_ready(admin.get(node.region, f"/api/v1/nodes/{node.name}") or {})
 
 
 def ip_add(location: str, kind: str, arguments: str) -> RunCommand:
@@ -100,33 +100,33 @@ def limit_rate(location: str, device: str, rate: str) -> RunCommand:
     return RunCommand(location, ("tc", "qdisc", "add", *root, *shaper), ("tc", "qdisc", "del", *root))
 
 
-def kernel_routes(control: Control, location: str, prefix: str | None = None) -> list[dict[str, Any]]:
+def kernel_routes(admin: LabAdmin, location: str, prefix: str | None = None) -> list[dict[str, Any]]:
     """Return the `ip -j route` entries of the main table, optionally for one exact prefix."""
     argv = ["ip", "-j", "-d", "route", "show", "table", "main"] + (["exact", prefix] if prefix else [])
-    routes: list[dict[str, Any]] = json.loads(control.run(location, argv).out or "[]")
+    routes: list[dict[str, Any]] = json.loads(admin.run(location, argv).out or "[]")
     return routes
 
 
 def route_is_absent(node: LabNode, prefix: object) -> Confirm:
     """Confirm that a node's FIB has no unicast route for a prefix."""
-    return lambda control: all(
-        route.get("type", "unicast") != "unicast" for route in kernel_routes(control, node_location(node), str(prefix))
+    return lambda admin: all(
+        route.get("type", "unicast") != "unicast" for route in kernel_routes(admin, node_location(node), str(prefix))
     )
 
 
 def route_exists(node: LabNode, prefix: object) -> Confirm:
     """Confirm that a node's FIB has a route of any type for a prefix."""
-    return lambda control: bool(kernel_routes(control, node_location(node), str(prefix)))
+    return lambda admin: bool(kernel_routes(admin, node_location(node), str(prefix)))
 
 
 def command_succeeds(location: str, argv: Sequence[str], *, succeeds: bool = True) -> Confirm:
     """Confirm that a command exits, or does not exit, with 0."""
-    return lambda control: (control.run(location, argv, check=False).code == 0) is succeeds
+    return lambda admin: (admin.run(location, argv, check=False).code == 0) is succeeds
 
 
 def prints(location: str, argv: Sequence[str], text: str) -> Confirm:
     """Confirm that the output of a command contains `text`."""
-    return lambda control: text in control.run(location, argv, check=False).out
+    return lambda admin: text in admin.run(location, argv, check=False).out
 
 
 def pings(node: LabNode, address: object, *options: str, succeeds: bool = True) -> Confirm:
@@ -181,9 +181,9 @@ class FillEndpointMap:
 
     node: LabNode
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Load a filter whose set holds the existing pod IPs and one free entry."""
-        pods = (control.get(self.node.region, f"/api/v1/pods?fieldSelector=spec.nodeName={self.node.name}") or {})[
+        pods = (admin.get(self.node.region, f"/api/v1/pods?fieldSelector=spec.nodeName={self.node.name}") or {})[
             "items"
         ]
         pod_ips = sorted({pod["status"].get("podIP") for pod in pods if not pod["spec"].get("hostNetwork")} - {None})
@@ -192,11 +192,11 @@ class FillEndpointMap:
             f"  set known {{ type ipv4_addr; flags dynamic; size {len(pod_ips) + 1}; {elements} }}\n"
             "  chain deliver { ip daddr @known accept; add @known { ip daddr } accept; counter drop; }\n"
             + chain("forward", f"ip daddr {self.node.block} jump deliver")
-        ).apply(control)
+        ).apply(admin)
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Remove the filter."""
-        self._filter("").heal(control, None)
+        self._filter("").heal(admin, None)
 
     def _filter(self, body: str) -> NftFilter:
         return NftFilter(node_location(self.node), body)
@@ -207,15 +207,15 @@ def python(program: str, *arguments: str) -> tuple[str, ...]:
     return (sys.executable, "-I", "-S", "-c", program, *arguments)
 
 
-def start_process(control: Control, location: str, argv: Sequence[str]) -> str:
+def start_process(admin: LabAdmin, location: str, argv: Sequence[str]) -> str:
     """Start a command in a new session at a location and return its PID."""
     script = 'setsid "$@" < /dev/null > /dev/null 2>&1 & echo $!'
-    return control.run(location, ["sh", "-c", script, "sh", *argv]).out.strip()
+    return admin.run(location, ["sh", "-c", script, "sh", *argv]).out.strip()
 
 
-def stop_process(control: Control, pid: str) -> None:
+def stop_process(admin: LabAdmin, pid: str) -> None:
     """Send SIGTERM to the process group of `start_process`, and wait until its leader has exited."""
-    control.run(INTERNET, ["sh", "-c", f"kill -TERM -{pid}; while grep -qs . /proc/{pid}/cmdline; do sleep 0.05; done"])
+    admin.run(INTERNET, ["sh", "-c", f"kill -TERM -{pid}; while grep -qs . /proc/{pid}/cmdline; do sleep 0.05; done"])
 
 
 @dataclass(frozen=True)
@@ -223,22 +223,22 @@ class RunProcess:
     """Keep a process running at a location. `command` returns its command line when the step is applied."""
 
     location: str
-    command: Callable[[Control], Sequence[str]]
+    command: Callable[[LabAdmin], Sequence[str]]
 
-    def apply(self, control: Control) -> str:
+    def apply(self, admin: LabAdmin) -> str:
         """Start the process and return its PID."""
-        return start_process(control, self.location, self.command(control))
+        return start_process(admin, self.location, self.command(admin))
 
-    def heal(self, control: Control, saved: str) -> None:
+    def heal(self, admin: LabAdmin, saved: str) -> None:
         """Stop the process."""
-        stop_process(control, saved)
+        stop_process(admin, saved)
 
 
 def crash_during_run(region: LabRegion, pods: str) -> RunProcess:
     """Return a step that kills the containers of the first pod at an API path, once, when probe pods have started."""
 
-    def command(control: Control) -> Sequence[str]:
-        found = control.get(region.name, pods) or {}
+    def command(admin: LabAdmin) -> Sequence[str]:
+        found = admin.get(region.name, pods) or {}
         return python(_CRASH_DURING_RUN, found.get("items", [found])[0]["metadata"]["uid"], INIT_SCRIPT.encode().hex())
 
     return RunProcess(node_location(region.nodes[0]), command)
@@ -264,7 +264,7 @@ signal.pause()
 """
 
 
-Reaction = Callable[[Control], tuple[Sequence[str], Sequence[str]]]
+Reaction = Callable[[LabAdmin], tuple[Sequence[str], Sequence[str]]]
 """Returns the command that automation runs when its condition begins, and the one that it runs when it ends."""
 
 
@@ -277,11 +277,11 @@ def while_down(
     """
     arguments = [[str(server.address) for server in servers], port, hold_down.total_seconds()]
     return RunProcess(
-        node_location(node), lambda control: python(_WHILE_DOWN, json.dumps([*arguments, *reaction(control)]))
+        node_location(node), lambda admin: python(_WHILE_DOWN, json.dumps([*arguments, *reaction(admin)]))
     )
 
 
-def stop_forwarding(_control: Control) -> tuple[Sequence[str], Sequence[str]]:
+def stop_forwarding(_admin: LabAdmin) -> tuple[Sequence[str], Sequence[str]]:
     """The `Reaction` that drops all forwarded packets."""
     table = " ".join(PLANTED_TABLE)
     add = f"add table {table}; add chain {table} forward {{ type filter hook forward priority -10; policy drop; }}"
@@ -292,9 +292,7 @@ def while_cordoned(node: LabNode, region: LabRegion, reaction: Reaction) -> RunP
     """Return a step that simulates automation that takes a node out of service on cordon, before it is drained."""
     unschedulable = r'--output=jsonpath={.spec.unschedulable}{"\n"}'
     watch = in_node(region.nodes[0], "kubectl", "get", "node", node.name, "--watch", unschedulable)
-    return RunProcess(
-        node_location(node), lambda control: python(_WHILE_CORDONED, json.dumps([watch, *reaction(control)]))
-    )
+    return RunProcess(node_location(node), lambda admin: python(_WHILE_CORDONED, json.dumps([watch, *reaction(admin)])))
 
 
 def node_path(node: LabNode) -> str:
@@ -309,16 +307,16 @@ CORDON_TIMEOUT = timedelta(seconds=20)
 def when_cordoned(node: LabNode, effect: Confirm) -> Confirm:
     """Cordon and uncordon a node to confirm that `effect` holds only while it is cordoned."""
 
-    def cordon(control: Control, *, unschedulable: bool | None) -> None:
-        control.patch(node.region, node_path(node), {"spec": {"unschedulable": unschedulable}})
+    def cordon(admin: LabAdmin, *, unschedulable: bool | None) -> None:
+        admin.patch(node.region, node_path(node), {"spec": {"unschedulable": unschedulable}})
 
-    def confirm(control: Control) -> bool:
-        cordon(control, unschedulable=True)
+    def confirm(admin: LabAdmin) -> bool:
+        cordon(admin, unschedulable=True)
         try:
-            wait_for(lambda: effect(control), CORDON_TIMEOUT, f"the cordon of {node.name} to take effect")
+            wait_for(lambda: effect(admin), CORDON_TIMEOUT, f"the cordon of {node.name} to take effect")
         finally:
-            cordon(control, unschedulable=None)
-        wait_for(lambda: not effect(control), CORDON_TIMEOUT, f"the uncordon of {node.name} to take effect")
+            cordon(admin, unschedulable=None)
+        wait_for(lambda: not effect(admin), CORDON_TIMEOUT, f"the uncordon of {node.name} to take effect")
         return True
 
     return confirm

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from meshproof.lab.cluster.manifests import PAUSE_IMAGE
-from meshproof.lab.faults.model import Confirm, Control, Create, FaultError, Patch, Step
+from meshproof.lab.faults.model import Confirm, Create, FaultError, LabAdmin, Patch, Step
 from meshproof.lab.faults.steps.node import node_path
 from meshproof.lab.topology import LabNode
 from meshproof.model.plan import Cni
@@ -23,8 +23,8 @@ CNI_AGENTS = {
 def field_equals(region: str, path: str, keys: Sequence[str], value: object) -> Confirm:
     """Confirm that the field at the key path `keys` equals `value`. A missing field equals None."""
 
-    def confirm(control: Control) -> bool:
-        current: Any = control.get(region, path)
+    def confirm(admin: LabAdmin) -> bool:
+        current: Any = admin.get(region, path)
         for key in keys:
             current = current.get(key) if isinstance(current, dict) else None
         return bool(current == value)
@@ -34,7 +34,7 @@ def field_equals(region: str, path: str, keys: Sequence[str], value: object) -> 
 
 def all_of(*confirms: Confirm) -> Confirm:
     """Confirm that all conditions hold."""
-    return lambda control: all(confirm(control) for confirm in confirms)
+    return lambda admin: all(confirm(admin) for confirm in confirms)
 
 
 def create_service(region: str, name: str, annotations: Mapping[str, str], **spec: Any) -> Create:
@@ -54,22 +54,22 @@ class EditSecret:
 
     region: str
     path: str
-    change: Callable[[SecretData, Control], Mapping[str, bytes | None]]
+    change: Callable[[SecretData, LabAdmin], Mapping[str, bytes | None]]
 
-    def apply(self, control: Control) -> dict[str, Any]:
+    def apply(self, admin: LabAdmin) -> dict[str, Any]:
         """Patch the Secret and return its previous content."""
-        updates = self.change(read_secret(control, self.region, self.path), control)
+        updates = self.change(read_secret(admin, self.region, self.path), admin)
         data = {key: None if value is None else b64encode(value).decode() for key, value in updates.items()}
-        return Patch(self.region, self.path, {"data": data}).apply(control)
+        return Patch(self.region, self.path, {"data": data}).apply(admin)
 
-    def heal(self, control: Control, saved: dict[str, Any]) -> None:
+    def heal(self, admin: LabAdmin, saved: dict[str, Any]) -> None:
         """Restore the Secret."""
-        control.replace(self.region, self.path, saved)
+        admin.replace(self.region, self.path, saved)
 
 
-def read_secret(control: Control, region: str, path: str) -> dict[str, bytes]:
+def read_secret(admin: LabAdmin, region: str, path: str) -> dict[str, bytes]:
     """Return the decoded data of a Secret, or {} if it does not exist."""
-    secret = control.get(region, path) or {}
+    secret = admin.get(region, path) or {}
     return {key: b64decode(value) for key, value in (secret.get("data") or {}).items()}
 
 
@@ -81,19 +81,19 @@ class EditObject:
     path: str
     change: Callable[[dict[str, Any]], dict[str, Any]]
 
-    def apply(self, control: Control) -> dict[str, Any]:
+    def apply(self, admin: LabAdmin) -> dict[str, Any]:
         """Patch the object and return its previous content."""
-        before = control.get(self.region, self.path)
+        before = admin.get(self.region, self.path)
         if before is None:
             raise FaultError(f"{self.region}: cannot edit {self.path}: not found")
-        control.patch(self.region, self.path, self.change(before))
-        if control.get(self.region, self.path) == before:
+        admin.patch(self.region, self.path, self.change(before))
+        if admin.get(self.region, self.path) == before:
             raise FaultError(f"{self.region}: the edit does not change {self.path}")
         return before
 
-    def heal(self, control: Control, saved: dict[str, Any]) -> None:
+    def heal(self, admin: LabAdmin, saved: dict[str, Any]) -> None:
         """Restore the object."""
-        control.replace(self.region, self.path, saved)
+        admin.replace(self.region, self.path, saved)
 
 
 @dataclass(frozen=True)
@@ -107,25 +107,25 @@ class SyncVolumes:
     pods: str
     change: Step
 
-    def apply(self, control: Control) -> Any:
+    def apply(self, admin: LabAdmin) -> Any:
         """Apply the change."""
-        saved = self.change.apply(control)
-        self._annotate(control, "applied")
+        saved = self.change.apply(admin)
+        self._annotate(admin, "applied")
         return saved
 
-    def heal(self, control: Control, saved: Any) -> None:
+    def heal(self, admin: LabAdmin, saved: Any) -> None:
         """Revert the change."""
-        self.change.heal(control, saved)
-        self._annotate(control, None)
+        self.change.heal(admin, saved)
+        self._annotate(admin, None)
 
-    def _annotate(self, control: Control, value: str | None) -> None:
-        for path in item_paths(control, self.region, self.pods):
-            control.patch(self.region, path, {"metadata": {"annotations": {"meshproof/fault": value}}})
+    def _annotate(self, admin: LabAdmin, value: str | None) -> None:
+        for path in item_paths(admin, self.region, self.pods):
+            admin.patch(self.region, path, {"metadata": {"annotations": {"meshproof/fault": value}}})
 
 
-def item_paths(control: Control, region: str, collection: str) -> list[str]:
+def item_paths(admin: LabAdmin, region: str, collection: str) -> list[str]:
     """Return the API paths of the objects in a namespaced collection, whose path may have a selector."""
-    items = (control.get(region, collection) or {})["items"]
+    items = (admin.get(region, collection) or {})["items"]
     return [f"{collection.partition('?')[0]}/{item['metadata']['name']}" for item in items]
 
 
@@ -182,26 +182,26 @@ class FillCpu:
 
     node: LabNode
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Create the pod."""
         region = self.node.region
-        pods = (control.get(region, f"/api/v1/pods?fieldSelector=spec.nodeName={self.node.name}") or {})["items"]
+        pods = (admin.get(region, f"/api/v1/pods?fieldSelector=spec.nodeName={self.node.name}") or {})["items"]
         requests = (
             container["resources"].get("requests", {}) for pod in pods for container in pod["spec"]["containers"]
         )
-        allocatable = (control.get(region, node_path(self.node)) or {})["status"]["allocatable"]["cpu"]
+        allocatable = (admin.get(region, node_path(self.node)) or {})["status"]["allocatable"]["cpu"]
         free = parse_quantity(allocatable) - sum(parse_quantity(request.get("cpu", 0)) for request in requests)
         pod = pause_pod(self.node, self.node.name)
         pod["spec"]["containers"][0]["resources"] = {"requests": {"cpu": f"{int(free * 1000) - FREE_MILLICORES}m"}}
-        control.create(region, PODS, pod)
+        admin.create(region, PODS, pod)
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Delete the pod."""
-        control.delete(self.node.region, f"{PODS}/{self.node.name}")
+        admin.delete(self.node.region, f"{PODS}/{self.node.name}")
 
-    def is_active(self, control: Control) -> bool:
+    def is_active(self, admin: LabAdmin) -> bool:
         """Confirm that the kubelet has admitted the pod."""
-        return field_equals(self.node.region, f"{PODS}/{self.node.name}", ("status", "phase"), "Running")(control)
+        return field_equals(self.node.region, f"{PODS}/{self.node.name}", ("status", "phase"), "Running")(admin)
 
 
 @dataclass(frozen=True)
@@ -211,9 +211,9 @@ class RestartPod:
     region: str
     path: str
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Delete the pod."""
-        control.delete(self.region, self.path)
+        admin.delete(self.region, self.path)
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Do nothing: the new pod recovers when the other steps are reverted."""

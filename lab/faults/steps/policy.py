@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from meshproof.analysis.formation.members import database_of
-from meshproof.lab.faults.model import Confirm, Control, Step
+from meshproof.lab.faults.model import Confirm, LabAdmin, Step
 from meshproof.lab.faults.steps.database_client import pod_path
 from meshproof.lab.faults.steps.node import node_location, python, start_process, stop_process
 from meshproof.lab.topology import LabNode, LabRegion
@@ -14,19 +14,19 @@ from meshproof.lab.topology import LabNode, LabRegion
 LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
 
-def node_ruleset(control: Control, node: LabNode, table: str) -> str:
+def node_ruleset(admin: LabAdmin, node: LabNode, table: str) -> str:
     """Return the listing of an nftables table ("FAMILY NAME") on a node, or "" if it is absent."""
-    return control.run(node_location(node), ["nft", "list", "table", *table.split()], check=False).out
+    return admin.run(node_location(node), ["nft", "list", "table", *table.split()], check=False).out
 
 
-def region_ruleset(control: Control, region: LabRegion, table: str) -> str:
+def region_ruleset(admin: LabAdmin, region: LabRegion, table: str) -> str:
     """Return the listings from all nodes of a region, because a check may have moved a pod to another node."""
-    return "".join(node_ruleset(control, node, table) for node in region.nodes)
+    return "".join(node_ruleset(admin, node, table) for node in region.nodes)
 
 
 def table_has(region: LabRegion, table: str, text: str, *, present: bool = True) -> Confirm:
     """Confirm that `text` occurs, or does not occur, in an nftables table of a region's nodes."""
-    return lambda control: (text in region_ruleset(control, region, table)) is present
+    return lambda admin: (text in region_ruleset(admin, region, table)) is present
 
 
 def rules_lack(region: LabRegion, table: str, comment: str, text: str = "") -> Confirm:
@@ -35,8 +35,8 @@ def rules_lack(region: LabRegion, table: str, comment: str, text: str = "") -> C
     In a lab that is in use, the table also has the rules of other policies.
     """
 
-    def confirm(control: Control) -> bool:
-        lines = region_ruleset(control, region, table).splitlines()
+    def confirm(admin: LabAdmin) -> bool:
+        lines = region_ruleset(admin, region, table).splitlines()
         return not any(f'"{comment}' in line and text in line for line in lines)
 
     return confirm
@@ -45,8 +45,8 @@ def rules_lack(region: LabRegion, table: str, comment: str, text: str = "") -> C
 def is_not_ready(path: str, region: LabRegion) -> Confirm:
     """Confirm that a pod exists and is not Ready."""
 
-    def confirm(control: Control) -> bool:
-        status = (control.get(region.name, path) or {}).get("status") or {}
+    def confirm(admin: LabAdmin) -> bool:
+        status = (admin.get(region.name, path) or {}).get("status") or {}
         conditions: Iterable[dict[str, str]] = status.get("conditions") or ()
         return any(condition["type"] == "Ready" and condition["status"] == "False" for condition in conditions)
 
@@ -65,17 +65,17 @@ class TamperWithTable:
     table: str
     program: str
 
-    def apply(self, control: Control) -> tuple[str, str]:
+    def apply(self, admin: LabAdmin) -> tuple[str, str]:
         """Start the script and return its PID and the table's previous listing."""
-        rules = node_ruleset(control, self.node, self.table)
-        return start_process(control, node_location(self.node), python(self.program, *self.table.split())), rules
+        rules = node_ruleset(admin, self.node, self.table)
+        return start_process(admin, node_location(self.node), python(self.program, *self.table.split())), rules
 
-    def heal(self, control: Control, saved: tuple[str, str]) -> None:
+    def heal(self, admin: LabAdmin, saved: tuple[str, str]) -> None:
         """Stop the script and restore the table, which the agent does not resync."""
         pid, rules = saved
-        stop_process(control, pid)
+        stop_process(admin, pid)
         script = f"table {self.table}\ndelete table {self.table}\n{rules}"
-        control.run(node_location(self.node), ["nft", "-f", "-"], text=script)
+        admin.run(node_location(self.node), ["nft", "-f", "-"], text=script)
 
 
 FLUSH_SCRIPT = """
@@ -142,16 +142,16 @@ class OnDatabasePod:
     region: LabRegion
     step: Callable[[PodInterface], Step]
 
-    def apply(self, control: Control) -> tuple[Step, Any]:
+    def apply(self, admin: LabAdmin) -> tuple[Step, Any]:
         """Apply the step, and return it with its state."""
-        pod = control.get(self.region.name, pod_path(database_of(control.plan), self.region.name)) or {}
+        pod = admin.get(self.region.name, pod_path(database_of(admin.plan), self.region.name)) or {}
         node = next(node for node in self.region.nodes if node.name == pod["spec"]["nodeName"])
         location, address = node_location(node), pod["status"]["podIP"]
-        device = json.loads(control.run(location, ["ip", "-j", "route", "get", address]).out)[0]["dev"]
-        mtu = json.loads(control.run(location, ["ip", "-j", "link", "show", device]).out)[0]["mtu"]
+        device = json.loads(admin.run(location, ["ip", "-j", "route", "get", address]).out)[0]["dev"]
+        mtu = json.loads(admin.run(location, ["ip", "-j", "link", "show", device]).out)[0]["mtu"]
         step = self.step(PodInterface(node, device, mtu, address))
-        return step, step.apply(control)
+        return step, step.apply(admin)
 
-    def heal(self, control: Control, saved: tuple[Step, Any]) -> None:
+    def heal(self, admin: LabAdmin, saved: tuple[Step, Any]) -> None:
         """Revert the step."""
-        saved[0].heal(control, saved[1])
+        saved[0].heal(admin, saved[1])

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from meshproof.lab.faults.model import Control, NftFilter
+from meshproof.lab.faults.model import LabAdmin, NftFilter
 from meshproof.lab.faults.steps.node import chain, node_location
 from meshproof.lab.kubeadm.power import power_off, power_on
 from meshproof.lab.topology import ADMIN_ADDRESS, API_SERVER_PORT, LabRegion
@@ -28,12 +28,12 @@ class PowerOff:
 
     region: LabRegion
 
-    def apply(self, control: Control) -> None:
+    def apply(self, admin: LabAdmin) -> None:
         """Kill all processes of the nodes."""
-        cut_off(self.region).apply(control)
-        control.run(f"{self.region.name}/vpc", ["sh", "-euc", power_off(self.region.nodes)])
+        cut_off(self.region).apply(admin)
+        admin.run(f"{self.region.name}/vpc", ["sh", "-euc", power_off(self.region.nodes)])
 
-    def heal(self, control: Control, saved: None) -> None:
+    def heal(self, admin: LabAdmin, saved: None) -> None:
         """Boot the nodes, without waiting for them."""
-        control.run(f"{self.region.name}/vpc", ["sh", "-euc", power_on(self.region.nodes)])
-        cut_off(self.region).heal(control, saved)
+        admin.run(f"{self.region.name}/vpc", ["sh", "-euc", power_on(self.region.nodes)])
+        cut_off(self.region).heal(admin, saved)

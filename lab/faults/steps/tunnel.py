@@ -8,7 +8,7 @@ from datetime import timedelta
 
 from meshproof.lab.calico import birdconfig
 from meshproof.lab.cilium import datapath
-from meshproof.lab.faults.model import Control
+from meshproof.lab.faults.model import LabAdmin
 from meshproof.lab.faults.steps.node import node_location, python, start_process, stop_process
 from meshproof.lab.network.cloud import IPIP, UDP
 from meshproof.lab.topology import CILIUM_PORT, LabNode, LabRegion, LabTopology
@@ -67,15 +67,15 @@ class TunRelay:
     set_df: bool = False
     jitter: timedelta = timedelta(0)
 
-    def apply(self, control: Control) -> str:
+    def apply(self, admin: LabAdmin) -> str:
         """Start the relay, divert the packets to it, and return its PID."""
         location = node_location(self.node)
         delays = (str(delay.total_seconds()) for delay in (self.delay, self.jitter))
-        pid = start_process(control, location, python(_RELAY_SCRIPT, _DEVICE, *delays, str(int(self.set_df))))
+        pid = start_process(admin, location, python(_RELAY_SCRIPT, _DEVICE, *delays, str(int(self.set_df))))
         link = f"{_DEVICE} up mtu 9000 txqueuelen 20000"  # a burst must not be lost while the relay waits for a CPU
         ready = f"until ip link set {link} 2> /dev/null; do kill -0 {pid} || exit; sleep 0.05; done"
         settings = f"/proc/sys/net/ipv4/conf/{_DEVICE}"
-        control.run(
+        admin.run(
             location,
             [
                 "sh",
@@ -89,11 +89,11 @@ class TunRelay:
         )
         return pid
 
-    def heal(self, control: Control, saved: str) -> None:
+    def heal(self, admin: LabAdmin, saved: str) -> None:
         """Remove the routing rules and stop the relay."""
         rules = "; ".join(f"ip rule del preference {preference}" for preference in (_DIVERT, _SKIP, _RESUME))
-        control.run(node_location(self.node), ["sh", "-c", f"{rules}; true"])
-        stop_process(control, saved)
+        admin.run(node_location(self.node), ["sh", "-c", f"{rules}; true"])
+        stop_process(admin, saved)
 
 
 _RELAY_SCRIPT = """

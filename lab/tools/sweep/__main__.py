@@ -25,7 +25,7 @@ import yaml
 
 from meshproof.lab.access import LabAccess
 from meshproof.lab.faults import CATALOGUES, supported_faults
-from meshproof.lab.faults.control import wait_for
+from meshproof.lab.faults.admin import wait_for
 from meshproof.lab.faults.model import Fault, FaultError, PlantedFault
 from meshproof.lab.state import find_lab
 from meshproof.lab.tools.prove import CONFIRM_TIMEOUT, REPORTS, TrialLab, temporary_lab
@@ -50,7 +50,7 @@ def record(name: str, folders: dict[str, Path], options: argparse.Namespace) -> 
         lab = TrialLab(name, Path(scratch))
         for state, folder in folders.items():
             for fault in faults if state == "broken" else ():
-                planted = PlantedFault(fault, lab.control)
+                planted = PlantedFault(fault, lab.admin)
                 if options.lab:  # a temporary lab is removed instead
                     heal.callback(planted.heal)
                 _plant(planted, fault, lab)
@@ -66,7 +66,7 @@ def _plant(planted: PlantedFault, fault: Fault, lab: TrialLab) -> None:
     """Plant a fault. Only warn if another fault masks it, which narrows the sweep but does not invalidate it."""
     try:
         planted.apply()
-        wait_for(partial(fault.confirm, lab.control), CONFIRM_TIMEOUT, "its effect")
+        wait_for(partial(fault.confirm, lab.admin), CONFIRM_TIMEOUT, "its effect")
     except FaultError as error:
         print(f"warning: {lab.profile}: {fault.name} is not confirmed: {error}", file=sys.stderr, flush=True)
 

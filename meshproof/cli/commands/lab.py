@@ -32,7 +32,7 @@ from meshproof.provision.lab_options import (
 from meshproof.provision.provider import LAB
 
 if TYPE_CHECKING:
-    from meshproof.lab.faults.control import LabControl
+    from meshproof.lab.faults.admin import RunningLabAdmin
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _PROFILES = [f"{LAB}:{name}" for name in TOPOLOGIES]
@@ -171,11 +171,11 @@ def in_use(name: str, mode: str) -> None:
     """Add or remove other teams' workloads and policies, and a default deny."""
     from meshproof.lab.in_use.tenants import add_tenants, remove_tenants
 
-    with _control(name) as control:
+    with _lab_admin(name) as admin:
         if mode == "on":
-            add_tenants(control)
+            add_tenants(admin)
         else:
-            remove_tenants(control)
+            remove_tenants(admin)
 
 
 @lab.command()
@@ -192,23 +192,23 @@ def events(name: str, seed: str, command: tuple[str, ...]) -> None:
 
     if not shutil.which(command[0]):
         raise ProvisionError("no such program", where=command[0], remedy="give its path, or add it to $PATH")
-    with _control(name) as control:
+    with _lab_admin(name) as admin:
         # Unlike `subprocess.run`, this does not kill a command that is cleaning up after Ctrl-C.
-        with random_events(control, seed) as lines, subprocess.Popen(command) as process:
+        with random_events(admin, seed) as lines, subprocess.Popen(command) as process:
             code = process.wait()
         click.echo("\n".join(lines), err=True)
-        control.wait_healthy(SETTLE_TIMEOUT)
+        admin.wait_healthy(SETTLE_TIMEOUT)
     sys.exit(code if code >= 0 else 128 - code)
 
 
 @contextmanager
-def _control(name: str) -> Iterator["LabControl"]:
+def _lab_admin(name: str) -> Iterator["RunningLabAdmin"]:
     """Yield administrative access to a lab, and report its errors without a traceback."""
-    from meshproof.lab.faults.control import LabControl
+    from meshproof.lab.faults.admin import RunningLabAdmin
     from meshproof.lab.faults.model import FaultError
 
     try:
-        yield LabControl(name)
+        yield RunningLabAdmin(name)
     except FaultError as error:
         raise ProvisionError(str(error), where=name) from None
 

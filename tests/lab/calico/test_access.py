@@ -33,10 +33,10 @@ STATEFUL_SET = "/apis/apps/v1/namespaces/us-west-1/statefulsets/cockroachdb"
 ROLLOUT_RESTART = {"spec": {"template": {"metadata": {"annotations": {"kubectl.kubernetes.io/restartedAt": "now"}}}}}
 
 
-def rights_of(kubeconfig, admins):
+def rights_of(kubeconfig, admin_clients):
     """Return the verifier's rules as the API servers report them, and the objects that restrict its pods."""
     rights = {}
-    for region, admin in admins.items():
+    for region, api_client in admin_clients.items():
         with closing(Cluster(ClusterHandle(region, str(kubeconfig), region))) as cluster:
             for namespace in (region, "meshproof", "meshproof-outages", "kube-system", "calico-system", "default"):
                 review = {"spec": {"namespace": namespace}}
@@ -44,29 +44,32 @@ def rights_of(kubeconfig, admins):
                 rights[region, namespace] = sorted(map(json.dumps, status["resourceRules"]))
         policy = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolic{}/meshproof-probe-pods"
         rights[region] = (
-            admin.get("/api/v1/namespaces/meshproof")["metadata"]["labels"],
-            [admin.get(policy.format(kind))["spec"] for kind in ("ies", "ybindings")],
-            [account["metadata"]["name"] for account in admin.items("/api/v1/namespaces/meshproof/serviceaccounts")],
+            api_client.get("/api/v1/namespaces/meshproof")["metadata"]["labels"],
+            [api_client.get(policy.format(kind))["spec"] for kind in ("ies", "ybindings")],
+            [
+                account["metadata"]["name"]
+                for account in api_client.items("/api/v1/namespaces/meshproof/serviceaccounts")
+            ],
         )
     return rights
 
 
 @pytest.fixture
-def local_sql_only(fleet, admins):
+def local_sql_only(fleet, admin_clients):
     """Let clients use only the SQL port, and only in their own region."""
     with ExitStack() as stack:
-        for region, admin in admins.items():
-            peers, clients = admin.get(POLICY)["spec"]["ingress"]
-            stack.callback(admin.patch, POLICY, {"spec": {"ingress": [peers, clients]}})
+        for region, api_client in admin_clients.items():
+            peers, clients = api_client.get(POLICY)["spec"]["ingress"]
+            stack.callback(api_client.patch, POLICY, {"spec": {"ingress": [peers, clients]}})
             source = clients["source"] | {"nets": [str(fleet.plan.region(region).pod_cidr)]}
             strict = clients | {"source": source, "destination": {"ports": [fleet.plan.database.sql_port]}}
-            admin.patch(POLICY, {"spec": {"ingress": [peers, strict]}})
+            api_client.patch(POLICY, {"spec": {"ingress": [peers, strict]}})
         yield
 
 
 @pytest.mark.changes_lab
 @pytest.mark.usefixtures("local_sql_only")
-def test_commands_of_the_readme(lab, control, fleet, admins, tmp_path, capsys):
+def test_commands_of_the_readme(lab, admin, fleet, admin_clients, tmp_path, capsys):
     """They run in a copy of the repository, with a new virtual environment and the administrator's kubeconfig."""
     section = (ROOT / "README.md").read_text().split("\n## Verify your own clusters\n")[1].split("\n## ")[0]
     first_run, region_kill = re.findall(r"^```sh\n(.*?)^```", section, re.M | re.S)
@@ -102,7 +105,9 @@ def test_commands_of_the_readme(lab, control, fleet, admins, tmp_path, capsys):
         return {row["id"]: row["verdict"] for row in rows}
 
     def database_containers():
-        pods = (cluster.get(f"/api/v1/namespaces/{region}/pods/cockroachdb-0") for region, cluster in admins.items())
+        pods = (
+            cluster.get(f"/api/v1/namespaces/{region}/pods/cockroachdb-0") for region, cluster in admin_clients.items()
+        )
         return [pod["status"]["containerStatuses"][0]["containerID"] for pod in pods]
 
     def is_down():
@@ -116,31 +121,31 @@ def test_commands_of_the_readme(lab, control, fleet, admins, tmp_path, capsys):
         assert (verdicts["DB-FORM-001"], verdicts["DB-SURV-001"]) == ("met", "not-tested")
         assert {verdicts[f"NET-ROUTE-{number:03}"] for number in (5, 6, 8, 16)} == {"met"}
         assert database_containers() == before
-        rights = rights_of(clone / "verifier.kubeconfig", admins)
-        await_uptime(control, lost="us-west-1")
+        rights = rights_of(clone / "verifier.kubeconfig", admin_clients)
+        await_uptime(admin, lost="us-west-1")
         with ThreadPoolExecutor() as pool:
             outage = pool.submit(verdicts_of, region_kill, "meshproof-outages:disruptor")
             poll(lambda: outage.done() or is_down(), wait=0.5)
             assert not outage.done(), outage.result()
-            admins["us-west-1"].patch(STATEFUL_SET, ROLLOUT_RESTART)
-            assert rights_of(clone / "verifier.kubeconfig", admins) == rights
+            admin_clients["us-west-1"].patch(STATEFUL_SET, ROLLOUT_RESTART)
+            assert rights_of(clone / "verifier.kubeconfig", admin_clients) == rights
             for options in (["--apply"], ["--disruption", "--revoke"]):
                 assert (
                     main(["rbac", str(clone / "prod.yaml"), f"--kubeconfig={variables['KUBECONFIG']}", *options]) == 4
                 )
                 assert "an outage may be in effect" in capsys.readouterr().err
             verdicts = outage.result()
-        assert rights_of(clone / "verifier.kubeconfig", admins) == rights
-        for region, admin in admins.items():
-            assert not admin.has_namespace("meshproof-outages")
+        assert rights_of(clone / "verifier.kubeconfig", admin_clients) == rights
+        for region, api_client in admin_clients.items():
+            assert not api_client.has_namespace("meshproof-outages")
             with closing(Cluster(ClusterHandle(region, str(clone / "disruptor.kubeconfig"), region))) as revoked:
                 assert eventually(lambda: "401" in refusal(revoked.get, "/api"))
     finally:
-        for region, cluster in admins.items():  # the commands have replaced the lab's own roles
+        for region, cluster in admin_clients.items():  # the commands have replaced the lab's own roles
             rbac.apply(cluster, fleet.probe_namespace, verifier_roles(fleet.plan, region))
 
     for region in (EAST, "us-east-2"):
-        log = admins[region].text(f"/api/v1/namespaces/{region}/pods/cockroachdb-0/log", sinceTime=started)
+        log = admin_clients[region].text(f"/api/v1/namespaces/{region}/pods/cockroachdb-0/log", sinceTime=started)
         assert "demoting self" not in log, "the probes caused a failover"
     assert {verdicts[requirement] for requirement in ("DB-FORM-001", "DB-SURV-001")} == {"met"}
     assert {verdicts[requirement] for requirement in ("SEC-TLS-002", "DB-SURV-014")} == {"not-tested"}

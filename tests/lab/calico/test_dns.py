@@ -101,12 +101,12 @@ def test_resolves_external_name(resolve):
 
 
 @pytest.mark.changes_lab
-def test_external_resolution_recovers_with_default_route(control, faults, resolve):
+def test_external_resolution_recovers_with_default_route(admin, faults, resolve):
     def codes():  # enough queries to reach every replica
         with ThreadPoolExecutor(8) as pool:
             return set(pool.map(lambda _: resolve("www.example.net", server=THIRD_DNS)[0], range(8)))
 
-    planted = PlantedFault(faults["no-default-route"], control)
+    planted = PlantedFault(faults["no-default-route"], admin)
     try:
         planted.apply()
         assert eventually(lambda: codes() == {"SERVFAIL"})

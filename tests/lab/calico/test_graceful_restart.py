@@ -26,20 +26,20 @@ def show(at):
 
 
 @pytest.fixture
-def passive_reflector(control):
+def passive_reflector(admin):
     """Only the peers reconnect: BIRD treats the late half of a connection collision as another restart."""
-    control.run(LOCAL_RR, ["nft", NO_OUTBOUND_BGP])
+    admin.run(LOCAL_RR, ["nft", NO_OUTBOUND_BGP])
     yield
-    control.run(LOCAL_RR, ["nft", "delete table ip passive"])
+    admin.run(LOCAL_RR, ["nft", "delete table ip passive"])
 
 
 @pytest.fixture
-def monitor_routes(lab, control, tmp_path):
+def monitor_routes(lab, admin, tmp_path):
     """A context manager that collects the lines of `ip monitor route`, delimited by two marker routes."""
 
     def flap_route(location, prefix):
         for change in ("add", "del"):
-            control.run(location, ["ip", "route", change, "blackhole", prefix])
+            admin.run(location, ["ip", "route", change, "blackhole", prefix])
 
     @contextmanager
     def monitor(location):
@@ -65,10 +65,10 @@ def test_negotiated_timers_are_those_of_calico(show):
 
 @pytest.mark.changes_lab
 @pytest.mark.usefixtures("passive_reflector")
-def test_routes_survive_calico_node_restart(control, at, show, monitor_routes):
+def test_routes_survive_calico_node_restart(admin, at, show, monitor_routes):
     def agents():
         selectors = f"labelSelector=k8s-app=calico-node&fieldSelector=spec.nodeName={EAST}-node-1"
-        return {pod["metadata"]["name"] for pod in control.get(EAST, f"{PODS}?{selectors}")["items"]}
+        return {pod["metadata"]["name"] for pod in admin.get(EAST, f"{PODS}?{selectors}")["items"]}
 
     def established(location):
         return {"Established" in line for line in show(location, "protocols").splitlines() if " BGP " in line} == {True}
@@ -82,7 +82,7 @@ def test_routes_survive_calico_node_restart(control, at, show, monitor_routes):
     (boot,) = (line for line in show(LOCAL_RR, "status").splitlines() if "Last reboot" in line)
 
     with monitor_routes(REMOTE_WORKER) as remote, monitor_routes(LOCAL_RR) as local:
-        control.delete(EAST, f"{PODS}/{before}")
+        admin.delete(EAST, f"{PODS}/{before}")
         assert eventually(lambda: agents() - {before})
         assert eventually(restarted)
         assert eventually(lambda: established(LOCAL_RR) and established(REMOTE_RR))

@@ -50,11 +50,11 @@ def was_cordoned(lab, region, since):
         return any(node["spec"].get("unschedulable") for _, node in events)
 
 
-def workload_pods(control):
+def workload_pods(admin):
     """Return REGION/WORKLOAD by the UID of each pod that is not meshproof's."""
     found = {}
-    for region in control.plan.regions:
-        for pod in control.get(region.name, "/api/v1/pods")["items"]:
+    for region in admin.plan.regions:
+        for pod in admin.get(region.name, "/api/v1/pods")["items"]:
             metadata = pod["metadata"]
             labels = metadata.get("labels", {})
             owner = metadata.get("ownerReferences", [metadata])[0]["name"]
@@ -65,36 +65,36 @@ def workload_pods(control):
     return found
 
 
-def test_a_run_changes_exactly_what_the_plan_lists(lab, control, meshproof, attached, tmp_path):
+def test_a_run_changes_exactly_what_the_plan_lists(lab, admin, meshproof, attached, tmp_path):
     file = attached(shared=["dns", "nodes"])
     options = [
         f"--requirement={requirement}" for requirement in ("NET-DNS-011", "NET-DNS-015", "NET-ROUTE-017", "MESH-CP-010")
     ]
-    await_uptime(control)
-    before = workload_pods(control)
-    nodes = {region.name: control.get(region.name, "/api/v1/nodes") for region in control.plan.regions}
+    await_uptime(admin)
+    before = workload_pods(admin)
+    nodes = {region.name: admin.get(region.name, "/api/v1/nodes") for region in admin.plan.regions}
 
     plan = meshproof("outage", "plan", file, *options, env=machine(tmp_path))
     assert plan.returncode == 0, plan
     options += [f"--allow-disruption={lab.state.name}", "-n0", f"--reports={tmp_path}"]
     run = meshproof("run", file, *options, env=machine(tmp_path))
 
-    changed = {before[uid] for uid in before.keys() - workload_pods(control).keys()}
+    changed = {before[uid] for uid in before.keys() - workload_pods(admin).keys()}
     changed |= {f"{region}/node" for region, listed in nodes.items() if was_cordoned(lab, region, since=listed)}
     planned = set(", ".join(re.findall(r"Targets: +(.*)", plan.stdout)).split(", ")) - {f"{LOST}/probe"}
     assert changed == planned == {f"{LOST}/cockroachdb", f"{LOST}/node", "us-west-1/coredns"}, run
-    assert not any(control.get(region, lease.PATH) for region in nodes)
+    assert not any(admin.get(region, lease.PATH) for region in nodes)
 
 
-def test_another_machine_is_refused_and_heals_after_a_kill(lab, control, meshproof, attached, tmp_path):
+def test_another_machine_is_refused_and_heals_after_a_kill(lab, admin, meshproof, attached, tmp_path):
     def replicas():
-        return control.get(LOST, f"/apis/apps/v1/namespaces/{LOST}/statefulsets/cockroachdb")["spec"]["replicas"]
+        return admin.get(LOST, f"/apis/apps/v1/namespaces/{LOST}/statefulsets/cockroachdb")["spec"]["replicas"]
 
     file = attached(hold="10m")
     run = ["run", file, f"--allow-disruption={lab.state.name}", f"--outage=pods-{LOST}", "--requirement=DB-SURV-001"]
     run += ["-n0", f"--reports={tmp_path}"]
     other = machine(tmp_path / "second")
-    await_uptime(control, lost=LOST)
+    await_uptime(admin, lost=LOST)
     before = replicas()
     with psutil.Popen([sys.executable, "-m", "meshproof", *run], cwd=ROOT, env=machine(tmp_path / "first")) as first:
         try:
@@ -110,8 +110,8 @@ def test_another_machine_is_refused_and_heals_after_a_kill(lab, control, meshpro
     assert second.returncode != 0
     assert "another disruptive run is active" in second.stdout + second.stderr
     assert (during, healed.returncode, replicas()) == (0, 0, before), healed
-    assert control.get(LOST, "/apis/batch/v1/jobs")["items"] == []
-    for region in control.plan.regions:
-        assert control.get(region.name, lease.PATH) is None
-        pods = control.get(region.name, f"/api/v1/pods?labelSelector={OWNED}=true")["items"]
+    assert admin.get(LOST, "/apis/batch/v1/jobs")["items"] == []
+    for region in admin.plan.regions:
+        assert admin.get(region.name, lease.PATH) is None
+        pods = admin.get(region.name, f"/api/v1/pods?labelSelector={OWNED}=true")["items"]
         assert all("deletionTimestamp" in pod["metadata"] for pod in pods)

@@ -40,7 +40,7 @@ def test_hang_stops_and_resumes_processes(outages, at):
     wait_until(lambda: "T" not in states())
 
 
-def test_control_plane_outage_spares_verifier(outages, at, control):
+def test_control_plane_outage_spares_verifier(outages, at, admin):
     server = address(LOST)
 
     def api_reachable():
@@ -49,15 +49,15 @@ def test_control_plane_outage_spares_verifier(outages, at, control):
     assert api_reachable()
     outages.begin(OutageRequest(OutageMode.CONTROL_PLANE, (LOST,)))
     assert not api_reachable()
-    assert control.get(LOST, "/api/v1/nodes")["items"]
+    assert admin.get(LOST, "/api/v1/nodes")["items"]
     assert pings(at, f"{LOST}/node-2", address(OTHER))
     outages.heal()
     wait_until(api_reachable)
 
 
-def test_routing_outage_restarts_reflector(outages, control):
+def test_routing_outage_restarts_reflector(outages, admin):
     def agents():
-        pods = control.get(LOST, "/api/v1/namespaces/calico-system/pods")["items"]
+        pods = admin.get(LOST, "/api/v1/namespaces/calico-system/pods")["items"]
         return {pod["metadata"]["uid"] for pod in pods if pod["metadata"]["labels"].get("k8s-app") == "calico-node"}
 
     before = agents()
@@ -66,21 +66,21 @@ def test_routing_outage_restarts_reflector(outages, control):
     outages.heal()
 
 
-def test_pods_outage_scales_down_and_up(outages, control):
+def test_pods_outage_scales_down_and_up(outages, admin):
     path = f"/apis/apps/v1/namespaces/{LOST}/statefulsets/cockroachdb"
     pod = f"/api/v1/namespaces/{LOST}/pods/cockroachdb-0"
-    wait_until(lambda: (control.get(LOST, pod) or {}).get("status", {}).get("phase") == "Running")
-    replicas = control.get(LOST, path)["spec"]["replicas"]
+    wait_until(lambda: (admin.get(LOST, pod) or {}).get("status", {}).get("phase") == "Running")
+    replicas = admin.get(LOST, path)["spec"]["replicas"]
     outages.begin(OutageRequest(OutageMode.PODS, (LOST,)))
-    assert control.get(LOST, pod) is None
+    assert admin.get(LOST, pod) is None
     outages.heal()
-    assert control.get(LOST, path)["spec"]["replicas"] == replicas
-    wait_until(lambda: (control.get(LOST, pod) or {}).get("status", {}).get("phase") == "Running")
+    assert admin.get(LOST, path)["spec"]["replicas"] == replicas
+    wait_until(lambda: (admin.get(LOST, pod) or {}).get("status", {}).get("phase") == "Running")
 
 
-def test_pod_each_and_shutdown(outages, control):
+def test_pod_each_and_shutdown(outages, admin):
     def running(region):
-        pod = control.get(region, f"/api/v1/namespaces/{region}/pods/cockroachdb-0") or {"metadata": {}}
+        pod = admin.get(region, f"/api/v1/namespaces/{region}/pods/cockroachdb-0") or {"metadata": {}}
         return pod.get("status", {}).get("phase") == "Running" and pod["metadata"]["uid"]
 
     before = {region: wait_until(lambda region=region: running(region)) for region in (LOST, OTHER)}
@@ -94,7 +94,7 @@ def test_pod_each_and_shutdown(outages, control):
     wait_until(lambda: running(LOST))
 
 
-def test_attached_modes_require_disruption_opt_in(lab, control, tmp_path):
+def test_attached_modes_require_disruption_opt_in(lab, admin, tmp_path):
     env_file = yaml.safe_load(lab.folder.environment.read_text())
     del env_file["provider"]
     env_file["outages"] = {"timer": False}  # tests/clouds/test_attached_clusters.py covers the timer
@@ -108,21 +108,21 @@ def test_attached_modes_require_disruption_opt_in(lab, control, tmp_path):
     outages = provider.outages(local_guard(allow_disruption(fleet, lab.state.name)))
     assert outages.modes == {OutageMode.PODS, OutageMode.POD_EACH, OutageMode.SHUTDOWN}
     path = f"/apis/apps/v1/namespaces/{LOST}/statefulsets/cockroachdb"
-    replicas = control.get(LOST, path)["spec"]["replicas"]
+    replicas = admin.get(LOST, path)["spec"]["replicas"]
     outages.begin(OutageRequest(OutageMode.PODS, (LOST,)))
-    assert control.get(LOST, path)["spec"]["replicas"] == 0
+    assert admin.get(LOST, path)["spec"]["replicas"] == 0
     outages.heal()
-    assert control.get(LOST, path)["spec"]["replicas"] == replicas
+    assert admin.get(LOST, path)["spec"]["replicas"] == replicas
 
 
-def test_power_takes_down_two_regions_and_restores_each(outages, at, control):
+def test_power_takes_down_two_regions_and_restores_each(outages, at, admin):
     def restarts():
-        status = control.get(LOST, f"/api/v1/namespaces/{LOST}/pods/cockroachdb-0")["status"]
+        status = admin.get(LOST, f"/api/v1/namespaces/{LOST}/pods/cockroachdb-0")["status"]
         return sum(container["restartCount"] for container in status.get("containerStatuses", ()))
 
     def reachable(region, target):
         """Ping from the node's network namespace, which also exists while the node is off."""
-        return control.run(f"{region}/node-1", ["ping", "-q", "-c1", "-W1", target], check=False).code == 0
+        return admin.run(f"{region}/node-1", ["ping", "-q", "-c1", "-W1", target], check=False).code == 0
 
     before = restarts()
 
@@ -136,5 +136,5 @@ def test_power_takes_down_two_regions_and_restores_each(outages, at, control):
     assert not reachable(OTHER, address(OTHER, 2))
     outages.heal()
     wait_until(lambda: reachable(OTHER, address(OTHER, 2)))
-    control.wait_healthy(RECOVERY_TIMEOUT)
+    admin.wait_healthy(RECOVERY_TIMEOUT)
     assert restarts() > before

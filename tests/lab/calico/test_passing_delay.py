@@ -11,15 +11,15 @@ from meshproof.suites.reachability.test_gray_failures import test_database_ports
 from tests.lab.polling import eventually
 
 
-def test_delay_that_ends_after_the_first_measurement(fleet, control, faults, monkeypatch):
+def test_delay_that_ends_after_the_first_measurement(fleet, admin, faults, monkeypatch):
     fault, exchange = faults["delay-on-sql-port"], database._exchange_from_nodes
 
     def exchange_with_delay(*arguments):
         with ExitStack() as heal:
-            planted = PlantedFault(fault, control)
+            planted = PlantedFault(fault, admin)
             heal.callback(planted.heal)
             planted.apply()
-            assert eventually(lambda: fault.confirm(control))
+            assert eventually(lambda: fault.confirm(admin))
             return exchange(*arguments)
 
     monkeypatch.setattr(database, "_exchange_from_nodes", exchange_with_delay)

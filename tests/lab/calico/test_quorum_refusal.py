@@ -2,20 +2,20 @@
 
 import json
 
-from meshproof.lab.faults.control import LabControl
+from meshproof.lab.faults.admin import RunningLabAdmin
 from tests.lab.outages import leftovers
 
 
 def test_plan_predicts_and_run_refuses(lab, meshproof, tmp_path):
-    control, file, option = (
-        LabControl(lab.state.name),
+    admin, file, option = (
+        RunningLabAdmin(lab.state.name),
         str(lab.folder.environment),
         "--outage=pods-two-regions",
     )
 
     def database():
-        regions = (region.name for region in control.plan.regions)
-        pods = (control.get(region, f"/api/v1/namespaces/{region}/pods/cockroachdb-0") for region in regions)
+        regions = (region.name for region in admin.plan.regions)
+        pods = (admin.get(region, f"/api/v1/namespaces/{region}/pods/cockroachdb-0") for region in regions)
         return [(pod["metadata"]["uid"], pod["status"]["containerStatuses"][0]["restartCount"]) for pod in pods]
 
     before = database()

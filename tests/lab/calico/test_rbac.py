@@ -106,12 +106,12 @@ def test_verifier_cannot_list_secrets(verifier):
 
 
 @pytest.mark.parametrize("rule", RULES.values(), ids=str)
-def test_preflight_reports_missing_rule(control, verifier, rule, is_allowed):
+def test_preflight_reports_missing_rule(admin, verifier, rule, is_allowed):
     with ExitStack() as restore:
         for path in granting(rule):
-            role = control.get(REGION, path)
-            restore.callback(control.replace, REGION, path, role)
-            control.replace(REGION, path, without(role, rule))
+            role = admin.get(REGION, path)
+            restore.callback(admin.replace, REGION, path, role)
+            admin.replace(REGION, path, without(role, rule))
         if rule.resource == "selfsubjectaccessreviews":  # granted to every authenticated user
             preflight.check(verifier)
             return

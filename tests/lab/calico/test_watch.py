@@ -59,9 +59,9 @@ def results(reports):
     return report, {row["id"]: row["verdict"] for row in report["requirements"] if row["verdict"] != "met"}
 
 
-def test_a_dns_rollout_passes_and_is_no_region_loss(lab, control, tmp_path):
+def test_a_dns_rollout_passes_and_is_no_region_loss(lab, admin, tmp_path):
     def is_rolled_out():
-        deployment = control.get(OTHER, DEPLOYMENT)
+        deployment = admin.get(OTHER, DEPLOYMENT)
         status = deployment["status"]
         counts = {status.get(key) for key in ("replicas", "updatedReplicas", "availableReplicas")}
         current = status["observedGeneration"] == deployment["metadata"]["generation"]
@@ -71,7 +71,7 @@ def test_a_dns_rollout_passes_and_is_no_region_loss(lab, control, tmp_path):
     with watching(lab, tmp_path / "a") as plain, watching(lab, tmp_path / "b", f"--expect-loss={LOST}") as expecting:
         for process in (plain, expecting):
             wait_for(process, {OTHER: "SQL up, TCP up, DNS up"})
-        control.patch(OTHER, DEPLOYMENT, {"spec": {"template": {"metadata": {"annotations": restart}}}})
+        admin.patch(OTHER, DEPLOYMENT, {"spec": {"template": {"metadata": {"annotations": restart}}}})
         assert poll(is_rolled_out, within=timedelta(minutes=1))
         plain.stdin.close()
 
@@ -80,13 +80,13 @@ def test_a_dns_rollout_passes_and_is_no_region_loss(lab, control, tmp_path):
     assert (expecting.returncode, results(tmp_path / "b")[1]) == (11, unknown)
 
 
-def test_a_region_loss_made_by_hand_is_measured_and_fails_a_watch_that_ends_first(lab, control, tmp_path):
+def test_a_region_loss_made_by_hand_is_measured_and_fails_a_watch_that_ends_first(lab, admin, tmp_path):
     environment = yaml.safe_load(lab.folder.environment.read_text())
     environment.setdefault("budgets", {})["rejoin"] = "1s"
     short_budget = tmp_path / "short-budget.yaml"
     short_budget.write_text(yaml.safe_dump(environment))
     path = f"/apis/apps/v1/namespaces/{LOST}/statefulsets/cockroachdb"
-    replicas = control.get(LOST, path)["spec"]["replicas"]
+    replicas = admin.get(LOST, path)["spec"]["replicas"]
     with (
         watching(lab, tmp_path, f"--expect-loss={LOST}") as process,
         watching(lab, tmp_path / "plain", file=short_budget) as plain,
@@ -94,12 +94,12 @@ def test_a_region_loss_made_by_hand_is_measured_and_fails_a_watch_that_ends_firs
         for watcher in (process, plain):
             wait_for(watcher, {LOST: "SQL up"})
         try:
-            control.patch(LOST, path, {"spec": {"replicas": 0}})
-            wait_for(process, {region.name: "SQL up" for region in control.plan.regions} | {LOST: "lost"})
+            admin.patch(LOST, path, {"spec": {"replicas": 0}})
+            wait_for(process, {region.name: "SQL up" for region in admin.plan.regions} | {LOST: "lost"})
             plain.stdin.close()
             sys.stderr.write(plain.stderr.read())
         finally:
-            control.patch(LOST, path, {"spec": {"replicas": replicas}})
+            admin.patch(LOST, path, {"spec": {"replicas": replicas}})
 
     report, unmet = results(tmp_path / "plain")
     assert (plain.returncode, unmet) == (1, {"OPS-WATCH-003": "violated"})

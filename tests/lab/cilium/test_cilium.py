@@ -257,11 +257,11 @@ def test_routing_outage_restarts_clustermesh_apiserver(east, outages):
 
 
 @pytest.mark.changes_lab
-def test_region_rejoins_after_power_loss(at, control, outages, west):
+def test_region_rejoins_after_power_loss(at, admin, outages, west):
     outages.begin(OutageRequest(OutageMode.POWER, (WEST,)))
     outages.heal()
 
-    control.wait_healthy(timedelta(minutes=3))
+    admin.wait_healthy(timedelta(minutes=3))
     ping = ("ping", "-c", "1", "-W", "1")
     assert eventually(lambda: at(f"{EAST}/demo-2-1", *ping, str(west.address("demo-2-1"))).returncode == 0)
 

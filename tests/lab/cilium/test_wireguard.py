@@ -22,9 +22,9 @@ RULE = "preference 5 ipproto udp dport 8472 lookup 77"
 
 
 @pytest.fixture
-def shell(control):
+def shell(admin):
     """Run a script with the host's programs in a node's network namespace."""
-    return lambda node, script: control.run(f"{node.region}/{node.name}", ["sh", "-ec", script]).out.strip()
+    return lambda node, script: admin.run(f"{node.region}/{node.name}", ["sh", "-ec", script]).out.strip()
 
 
 @pytest.fixture

@@ -121,20 +121,20 @@ def test_highest_tier_admits_every_pod_and_checks_templates(verifier):
     assert "cannot get" in refusal(cluster.get, f"/apis/apps/v1/namespaces/{EAST}/statefulsets/database-store/scale")
 
 
-def test_policy_denies_variants_in_a_privileged_namespace(verifier, admins):
+def test_policy_denies_variants_in_a_privileged_namespace(verifier, admin_clients):
     cluster, pods = verifier("node-access")
 
     assert {kind: reason for kind, pod in pods if (reason := submit(cluster, pod))} == {}
     for name, (field, value, message) in VARIANTS.items():
         pod = changed(pods[0][1], field, value)
         assert re.search(f"{POLICY}.*{message}", submit(cluster, pod)), name
-        assert submit(admins[EAST], pod) == "", f"{name}: the policy applies only to the verifier"
+        assert submit(admin_clients[EAST], pod) == "", f"{name}: the policy applies only to the verifier"
     spec = {"ports": [{"port": 80}], "externalIPs": ["192.0.2.1"]}
     service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "probe-dry-run"}, "spec": spec}
     assert POLICY in refusal(cluster.create, f"/api/v1/namespaces/{NAMESPACE}/services", service, dryRun="All")
 
 
-def test_default_tier_reaches_no_secret_node_or_other_pod(install, verifier, admins):
+def test_default_tier_reaches_no_secret_node_or_other_pod(install, verifier, admin_clients):
     install("secrets", f"--region={EAST}")
     cluster, pods = verifier("probes", client={"namespace": "default"})
     client = dict(pods)["client"]
@@ -168,15 +168,15 @@ def test_default_tier_reaches_no_secret_node_or_other_pod(install, verifier, adm
         cluster, client, parallelism=0, manualSelector=True, selector=selector
     )
     jobs, theirs = "/apis/batch/v1/namespaces/default/jobs", {"parallelism": 0, "template": {"spec": client["spec"]}}
-    admins[EAST].create(jobs, {"metadata": {"name": "other"}, "spec": theirs})
+    admin_clients[EAST].create(jobs, {"metadata": {"name": "other"}, "spec": theirs})
     assert "only probe pods" in refusal(cluster.delete, f"{jobs}/other")
-    admins[EAST].delete(f"{jobs}/other")
+    admin_clients[EAST].delete(f"{jobs}/other")
     spec = pods[0][1]["spec"] | {"nodeName": "", "nodeSelector": {"nowhere": "true"}}
-    admins[EAST].create(PODS, {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "other"}, "spec": spec})
+    admin_clients[EAST].create(PODS, {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "other"}, "spec": spec})
     labels = {"metadata": {"labels": {"meshproof/owned": "true"}}}
     assert "only probe pods" in refusal(cluster.patch, f"{PODS}/other", labels)
     assert "only probe pods" in refusal(cluster.delete, f"{PODS}/other")
-    admins[EAST].delete(f"{PODS}/other")
+    admin_clients[EAST].delete(f"{PODS}/other")
 
 
 def test_kubeconfig_is_private_and_expires(install, capsys):
@@ -198,7 +198,7 @@ def test_a_run_tests_what_doctor_predicts(install, meshproof, tmp_path, tier):
     assert_run_tests_what_doctor_predicts(meshproof, install(tier, scope={"exclude": ["database.access"]}), tmp_path)
 
 
-def test_policy_protects_the_node_statuses_of_others(verifier, admins):
+def test_policy_protects_the_node_statuses_of_others(verifier, admin_clients):
     cluster, _ = verifier("probes")
     path = "/apis/crd.projectcalico.org/v1/caliconodestatuses"
 
@@ -213,30 +213,32 @@ def test_policy_protects_the_node_statuses_of_others(verifier, admins):
 
     eventually(lambda: "the name" in refusal(cluster.create, path, status("theirs", 0), dryRun="All"))
     assert "only once" in refusal(cluster.create, path, status("meshproof-periodic", 1), dryRun="All")
-    admins[EAST].create(path, status("theirs", 10))
+    admin_clients[EAST].create(path, status("theirs", 10))
     try:
         assert "the name" in refusal(cluster.delete, f"{path}/theirs")
     finally:
-        admins[EAST].delete(f"{path}/theirs")
+        admin_clients[EAST].delete(f"{path}/theirs")
 
 
-def test_a_lab_grants_the_rules_of_an_added_suite(fleet, admins, lab, meshproof):
+def test_a_lab_grants_the_rules_of_an_added_suite(fleet, admin_clients, lab, meshproof):
     try:
         assert meshproof("doctor", str(lab.folder.environment), "--suite", "examples/team-suite").returncode != 4
-        role = admins[EAST].get("/apis/rbac.authorization.k8s.io/v1/clusterroles/meshproof-observe-storage-classes")
+        role = admin_clients[EAST].get(
+            "/apis/rbac.authorization.k8s.io/v1/clusterroles/meshproof-observe-storage-classes"
+        )
     finally:
-        for region, cluster in admins.items():
+        for region, cluster in admin_clients.items():
             rbac.apply(cluster, fleet.probe_namespace, verifier_roles(fleet.plan, region))
     assert role["rules"][0]["resources"] == ["storageclasses"]
 
 
-def test_the_manifest_follows_a_default_deny(install, admins, capsys):
+def test_the_manifest_follows_a_default_deny(install, admin_clients, capsys):
     def doctor(file):
         capsys.readouterr()
         main(["doctor", str(file), "--json"])
         return " ".join(diagnostic["text"] for diagnostic in json.loads(capsys.readouterr().out)["diagnostics"])
 
-    cluster, file = admins[EAST], install("probes")
+    cluster, file = admin_clients[EAST], install("probes")
     theirs = f"/apis/networking.k8s.io/v1/namespaces/{NAMESPACE}/networkpolicies"
     ours = f"/apis/crd.projectcalico.org/v1/namespaces/{NAMESPACE}/networkpolicies"
     assert not cluster.items(ours)
@@ -244,7 +246,7 @@ def test_the_manifest_follows_a_default_deny(install, admins, capsys):
     try:
         assert f"knp/{NAMESPACE}/lockdown does not allow" in doctor(file)
         install("probes", f"--region={EAST}")
-        assert doctor(file).count("network policy allows the probes") == len(admins)
+        assert doctor(file).count("network policy allows the probes") == len(admin_clients)
 
         cluster.patch(f"{theirs}/lockdown", {"spec": {"policyTypes": ["Ingress"]}})
         install("probes", f"--region={EAST}")

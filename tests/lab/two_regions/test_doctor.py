@@ -7,7 +7,7 @@ import yaml
 
 from meshproof.cli.main import main
 from meshproof.kube.cluster import Cluster
-from meshproof.lab.faults.control import LabControl
+from meshproof.lab.faults.admin import RunningLabAdmin
 
 EAST = "us-east-1"
 
@@ -27,16 +27,16 @@ def attached(lab, tmp_path):
 
 @contextmanager
 def revoked(lab, name):
-    control, path = (
-        LabControl(lab.state.name),
+    admin, path = (
+        RunningLabAdmin(lab.state.name),
         f"/apis/rbac.authorization.k8s.io/v1/clusterroles/meshproof-{name}",
     )
-    role = control.get(EAST, path)
-    control.replace(EAST, path, role | {"rules": []})
+    role = admin.get(EAST, path)
+    admin.replace(EAST, path, role | {"rules": []})
     try:
         yield
     finally:
-        control.replace(EAST, path, role)
+        admin.replace(EAST, path, role)
 
 
 @pytest.mark.parametrize(("host_network", "exit_code"), [(True, 0), (False, 11)])

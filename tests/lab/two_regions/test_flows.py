@@ -35,16 +35,16 @@ def test_faults_are_detected(assert_detected):
 
 
 @pytest.fixture
-def probe(lab, control, capsys):
+def probe(lab, admin, capsys):
     """Return the exit code and output of the command while some steps apply, and verify that it leaves no pod."""
 
     def run(*arguments, steps=(), file=lab.folder.environment):
         with ExitStack() as heal:
             for step in steps:
-                heal.callback(step.heal, control, step.apply(control))
+                heal.callback(step.heal, admin, step.apply(admin))
             code = main(["probe", str(file), *arguments])
         for region in (EAST, OTHER):
-            pods = control.get(region, "/api/v1/pods?labelSelector=meshproof/owned")["items"]
+            pods = admin.get(region, "/api/v1/pods?labelSelector=meshproof/owned")["items"]
             assert all("deletionTimestamp" in pod["metadata"] for pod in pods)
         return code, "".join(capsys.readouterr())
 
@@ -66,8 +66,8 @@ def test_listener(probe):
 
 @pytest.mark.changes_lab
 @pytest.mark.parametrize("route", ["blackhole {}", "{} via 10.0.1.1"])
-def test_route(probe, control, route):
-    address = control.get(OTHER, f"/api/v1/namespaces/{OTHER}/pods/cockroachdb-0")["status"]["podIP"]
+def test_route(probe, admin, route):
+    address = admin.get(OTHER, f"/api/v1/namespaces/{OTHER}/pods/cockroachdb-0")["status"]["podIP"]
     code, output = probe(SOURCE, TARGET, steps=[ip_add(f"{EAST}/node-2", "route", route.format(address))])
     assert (code, "not connected: route: " in output) == (1, True), output
 
@@ -81,7 +81,7 @@ def test_tunnel(probe, lab):
     assert f"dropped on node {target.name}" in output
 
 
-def test_policy_rule_from_a_test_pod(probe, lab, control, tmp_path):
+def test_policy_rule_from_a_test_pod(probe, lab, admin, tmp_path):
     document = yaml.safe_load(lab.folder.environment.read_text())
     document = {key: value for key, value in document.items() if key not in ("provider", "database", "flows")}
     document["policy"] = {"roles": {"store": "app=database-store", "demo": "app=demo"}}

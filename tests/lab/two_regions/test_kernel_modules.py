@@ -35,7 +35,7 @@ def assert_healthy_and_unchanged(run, before, *also_violated):
     assert not changed
 
 
-def test_default_tier(lab, fleet, admins, meshproof, tmp_path, monkeypatch):
+def test_default_tier(lab, fleet, admin_clients, meshproof, tmp_path, monkeypatch):
     before, file, kubeconfig = loaded_modules(), str(tmp_path / "prod.yaml"), str(tmp_path / "verifier")
     shutil.copy(fleet.database.ca_file, tmp_path / "ca.crt")
     shutil.copy(fleet.database.certificate, tmp_path / "client.root.crt")
@@ -43,7 +43,7 @@ def test_default_tier(lab, fleet, admins, meshproof, tmp_path, monkeypatch):
     monkeypatch.setenv("KUBECONFIG", str(lab.folder.admin_kubeconfig))
     try:
         for command in (
-            ("init", *(f"--context={region}" for region in admins), f"--certs-dir={tmp_path}", "-o", file),
+            ("init", *(f"--context={region}" for region in admin_clients), f"--certs-dir={tmp_path}", "-o", file),
             ("rbac", file, "--apply"),
             ("kubeconfig", file, "-o", kubeconfig),
         ):
@@ -52,7 +52,7 @@ def test_default_tier(lab, fleet, admins, meshproof, tmp_path, monkeypatch):
         monkeypatch.setenv("KUBECONFIG", kubeconfig)
         run = meshproof("run", file, f"--reports={REPORTS}")
     finally:
-        for region, cluster in admins.items():  # `rbac` has replaced the lab's own roles
+        for region, cluster in admin_clients.items():  # `rbac` has replaced the lab's own roles
             rbac.apply(cluster, fleet.probe_namespace, verifier_roles(fleet.plan, region))
     assert_healthy_and_unchanged(run, before, "NET-ROUTE-004")  # an advisory, which only the lab's own file waives
 

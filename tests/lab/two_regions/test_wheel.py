@@ -50,7 +50,7 @@ def folder():
         yield folder
 
 
-def test_validate_replay_and_attach(lab, control, folder, request):
+def test_validate_replay_and_attach(lab, admin, folder, request):
     document = yaml.safe_load(lab.folder.environment.read_text())
     shutil.copy(lab.folder.path / document["kubeconfig"], folder / "kubeconfig")
     document = {key: value for key, value in document.items() if key not in ("provider", "ssh", "outside")}
@@ -85,12 +85,12 @@ def test_validate_replay_and_attach(lab, control, folder, request):
     expected = dict.fromkeys(("NET-ADDR-005", "NET-POD-002", "MESH-CP-002", "ACME-001", "ACME-002"), "met")
     selection = "--suite team-suite " + " ".join(f"--requirement {requirement}" for requirement in expected)
     assert "may not\n  list storageclasses" in meshproof(f"run prod.yaml -n 0 {selection}", 4)
-    for region in control.plan.regions:
+    for region in admin.plan.regions:
         for manifest in yaml.safe_load_all(meshproof(f"rbac prod.yaml --suite team-suite --region {region.name}")):
             if manifest and manifest["metadata"]["name"] == "meshproof-observe-storage-classes":
                 path = f"/apis/rbac.authorization.k8s.io/v1/{manifest['kind'].lower()}s"
-                control.create(region.name, path, manifest)
-                request.addfinalizer(partial(control.delete, region.name, f"{path}/{manifest['metadata']['name']}"))
+                admin.create(region.name, path, manifest)
+                request.addfinalizer(partial(admin.delete, region.name, f"{path}/{manifest['metadata']['name']}"))
     meshproof(f"run prod.yaml -n 1 --record today {selection}")
     assert verdicts("reports") == expected
     # Without the extra `capture`, the tunnel is judged by the path MTU, which this recording lacks.

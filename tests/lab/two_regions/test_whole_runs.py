@@ -97,12 +97,12 @@ def test_doctor_predicts_what_a_run_tests(attached, by_attach, capsys):
 
 
 @pytest.mark.changes_lab
-def test_a_lab_in_use_meets_the_same_requirements(lab, control, run, by_lab, tmp_path, request):
+def test_a_lab_in_use_meets_the_same_requirements(lab, admin, run, by_lab, tmp_path, request):
     """The lab is shared with other teams, denies by default and keeps changing."""
-    request.addfinalizer(lambda: remove_tenants(control))
-    add_tenants(control)
+    request.addfinalizer(lambda: remove_tenants(admin))
+    add_tenants(admin)
 
-    with random_events(control, seed="550") as events:  # it has those below within 20 s
+    with random_events(admin, seed="550") as events:  # it has those below within 20 s
         request.addfinalizer(lambda: sys.stdout.write("\n".join(events)))
         in_use = run(waive_region_survival(lab, tmp_path), *NOT_DISRUPTIVE, "--gate=all")
 
@@ -112,7 +112,7 @@ def test_a_lab_in_use_meets_the_same_requirements(lab, control, run, by_lab, tmp
 
 
 @pytest.mark.changes_lab
-def test_without_a_database(lab, control, run, tmp_path):
+def test_without_a_database(lab, admin, run, tmp_path):
     """Attach without workload access. No cluster forwards a zone."""
     document = yaml.safe_load(lab.folder.environment.read_text())
     del document["provider"], document["database"]
@@ -131,10 +131,10 @@ def test_without_a_database(lab, control, run, tmp_path):
     ]
     (file := tmp_path / "env.yaml").write_text(yaml.safe_dump(document))
     with ExitStack() as heal:
-        for region in control.plan.regions:
-            root = re.match(r"(?s).*?\n}\n", control.get(region.name, COREFILE)["data"]["Corefile"])[0]
+        for region in admin.plan.regions:
+            root = re.match(r"(?s).*?\n}\n", admin.get(region.name, COREFILE)["data"]["Corefile"])[0]
             step = Patch(region.name, COREFILE, {"data": {"Corefile": root}})
-            heal.callback(step.heal, control, step.apply(control))
+            heal.callback(step.heal, admin, step.apply(admin))
         found = verdicts(run(file, *NOT_DISRUPTIVE))
     assert {found[requirement] for requirement in ("NET-FLOW-001", "NET-FLOW-002", "NET-POD-002", "NET-DNS-012")} == {
         "met"

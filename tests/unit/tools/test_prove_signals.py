@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.lab.faults.control import wait_for
+from meshproof.lab.faults.admin import wait_for
 from meshproof.lab.tools.prove import HEAL_TIMEOUT, ROOT
 from meshproof.provision.process import Process
 
@@ -29,8 +29,8 @@ def launch(topology, folder, progress):
     return state.read_lab(folder)
 
 class Step:
-    def apply(self, control): pass
-    def heal(self, control, saved): print("healed")
+    def apply(self, admin): pass
+    def heal(self, admin, saved): print("healed")
 
 faults = [Fault(name, "", Layer.POLICY, "NET-POD-002", (Step(),)) for name in "ab"]
 topology = TOPOLOGIES["aws-calico"]("test")
@@ -38,7 +38,7 @@ launcher.launch, launcher.await_stage = launch, lambda *_, **__: None
 prove.CATALOGUES, prove.supported_faults = {"aws-calico": lambda _slowdown: faults}, lambda _lab: faults
 prove.speed.host_slowdown = lambda: 1.0
 prove.LabAccess = lambda _lab: SimpleNamespace(topology=topology)
-prove.LabControl = lambda name: SimpleNamespace(
+prove.RunningLabAdmin = lambda name: SimpleNamespace(
     topology=topology, folder=state.find_lab(name).folder, wait_healthy=lambda _timeout: None
 )
 # In place of pytest: leave a temporary file and a child, report both processes, and wait.

@@ -35,8 +35,8 @@ def wait_for(ready: Callable[[], bool], timeout: timedelta, what: str) -> None:
         raise FaultError(f"timed out after {timeout.total_seconds():.0f} s waiting for {what}")
 
 
-class LabControl:
-    """The implementation of `meshproof.lab.faults.model.Control` for a running lab."""
+class RunningLabAdmin:
+    """The implementation of `meshproof.lab.faults.model.LabAdmin` for a running lab."""
 
     def __init__(self, name: str) -> None:
         self._lab = state.find_lab(name)
@@ -65,7 +65,7 @@ class LabControl:
         return self._entry.topology.plan
 
     def run(self, location: str, argv: Sequence[str], *, text: str | None = None, check: bool = True) -> CommandOutput:
-        """Run a command on a node, in a pod or on a router; see `Control.run`."""
+        """Run a command on a node, in a pod or on a router; see `LabAdmin.run`."""
         try:
             command = self._entry.command(location, argv, network_only=True)
         except ProvisionError as error:
