@@ -269,7 +269,7 @@ def test_pod_ips_are_in_pod_cidr(plan: Plan, inventory: Inventory, addressing: A
     """Verify that every IPAM block and pod IP lies in its cluster's pod CIDR (NET-ADDR-006)."""
     cidrs = {region.name: region.pod_cidrs for region in plan.regions}
     blocks = [block for block in addressing.blocks if block.region in cidrs]
-    pods = [pod for pod in inventory.pods if _has_pod_ip(pod) and pod.region in cidrs]
+    pods = [pod for pod in inventory.pods if pod.ip is not None and not pod.host_network and pod.region in cidrs]
     return conclude(
         expected="every IPAM block and pod IP lies in its cluster's pod CIDR: "
         + format_list((f"{name} {format_list(networks)}" for name, networks in cidrs.items()), limit=8),
@@ -316,10 +316,6 @@ def _missing_pools(plan: Plan, inventory: Inventory, addressing: Addressing) -> 
             layer=Layer.AVAILABILITY,
             advice=advice,
         )
-
-
-def _has_pod_ip(pod: Pod) -> bool:
-    return pod.ip is not None and not pod.host_network
 
 
 def _blocks_outside_cidr(plan: Plan, blocks: Iterable[IpamBlock]) -> Iterator[Finding]:

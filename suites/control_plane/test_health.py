@@ -16,7 +16,7 @@ from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.analysis.routing.mesh_fixes import KVSTORE, MeshFixes
 from meshproof.analysis.scope import cni_plugin_of
 from meshproof.analysis.underlay.tunnel_port import unplanned_tunnel_port
-from meshproof.model.advice import Advice, NextCheck
+from meshproof.model.advice import NextCheck
 from meshproof.model.availability import Down, State, without_markup
 from meshproof.model.facts import (
     BgpSession,
@@ -200,7 +200,13 @@ def _health_findings(components: Sequence[Component], down: Sequence[Down], fixe
         if problem is None:
             continue
         if component.name == KVSTORE and component.is_missing:
-            problem = _without_api_server(problem, fixes.install_api_server(component.region))
+            problem = replace(
+                problem,
+                observed="not installed",
+                cause="Cluster Mesh is not enabled there, so no other cluster can read its nodes and identities",
+                advice=fixes.install_api_server(component.region),
+                correction=Correction(SetupStep.MESH_API_SERVER),
+            )
         for finding in _down_replicas(component, down) or [problem]:
             if component.region in forwarding and finding.layer is not Layer.SESSION:
                 # Calico's other components program no route, and need the pod network themselves.
@@ -227,16 +233,6 @@ def _down_replicas(item: Component, down: Sequence[Down]) -> list[Finding]:
         for replica in down
         if (replica.region, replica.workload) == (item.region, item.name)
     ]
-
-
-def _without_api_server(finding: Finding, advice: Advice) -> Finding:
-    return replace(
-        finding,
-        observed="not installed",
-        cause="Cluster Mesh is not enabled there, so no other cluster can read its nodes and identities",
-        advice=advice,
-        correction=Correction(SetupStep.MESH_API_SERVER),
-    )
 
 
 def _down_component(item: Component, down: Down) -> Finding:

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from graphlib import CycleError, TopologicalSorter
 from ipaddress import IPv4Address
 from posixpath import dirname
@@ -96,7 +96,7 @@ def test_remote_zones_are_forwarded(plan: Plan, dns: Dns) -> Verdict:
     found = Findings(gaps=_config_gaps(plan, dns, "namespaces"))
     for region, other in plan.ordered_pairs():
         if region.name in corefiles and not remote_forward(plan, dns, region.name, other.name):
-            missing = _explain_missing_forward(plan, dns, region.name, other.name)
+            missing = _RemoteZone(plan, dns, region.name, other.name).explain_missing_forward()
             found.violations += (_with_correction(plan, dns, region.name, finding) for finding in missing.violations)
             found.gaps += missing.gaps
     for client, rule in _cluster_zone_forwards(plan, dns):
@@ -113,58 +113,16 @@ def test_remote_zones_are_forwarded(plan: Plan, dns: Dns) -> Verdict:
 
 
 def _with_correction(plan: Plan, dns: Dns, client: str, finding: Finding) -> Finding:
-    owners = [other.name for other in plan.others(client) if _is_forwarded_wrongly(plan, dns, client, other.name)]
+    owners = [
+        other.name for other in plan.others(client) if _RemoteZone(plan, dns, client, other.name).is_forwarded_wrongly()
+    ]
     advice = forwarding_advice(plan, dns, client, owners)
     return replace(finding, advice=advice, correction=Correction(SetupStep.DNS_FORWARDING))
-
-
-def _is_forwarded_wrongly(plan: Plan, dns: Dns, client: str, owner: str) -> bool:
-    """Return whether a zone provably lacks its forward, or has one of which no upstream can work."""
-    rule = remote_forward(plan, dns, client, owner)
-    if rule is None:
-        return bool(_explain_missing_forward(plan, dns, client, owner).violations)
-    if _uses_intermediary(dns, client, owner, rule.forward) or not _frontends(plan, dns, owner):
-        return False
-    # With the owner's ClusterIP, what is missing may be the route to it.
-    own = {(frontend.address, frontend.port) for frontend in dns.frontends if frontend.region == owner}
-    targets = rule.forward.targets
-    if any(target in own or _may_be_load_balancer(dns, owner, target[0]) for target in targets):
-        return False
-    return bool(targets) and all(_is_cluster_address(dns, address) for address, _ in targets)
 
 
 def _is_cluster_address(dns: Dns, address: IPv4Address) -> bool:
     """Return whether an address is that of some cluster's DNS. Any other may be a resolver that is down at present."""
     return address in {frontend.address for frontend in dns.frontends} | {server.address for server in dns.servers}
-
-
-def _explain_missing_forward(plan: Plan, dns: Dns, client: str, owner: str) -> Findings:
-    zone = remote_zone(plan, dns, client, owner)
-    subject = zone_ref(plan, client, zone)
-    expected = f"to be forwarded to {owner}"
-    found = Findings()
-    controls: tuple[str, ...] | None
-    match = trace_from_pod(dns, client, f"name.{zone}")[-1]
-    if reason := _why_undecidable(plan, dns, client, owner, match):
-        controls = _RESOLUTION if _resolves(dns, client, owner) else None
-        found.gaps.append(Finding(subject, expected, reason, controls=controls))
-    elif match.zone == zone or domain_owner(plan, match.zone or ".") == owner:
-        found.violations.append(Finding(subject, expected, _describe_handling(match)))
-    else:
-        controls = () if _fails_after_restart(plan, dns, client, owner, match) else None
-        found.violations.append(
-            Finding(subject, expected, "no server block", cause=_describe_handling(match), controls=controls)
-        )
-    return found
-
-
-def _fails_after_restart(plan: Plan, dns: Dns, client: str, owner: str, match: QueryHandling) -> bool:
-    """Return whether the Corefile denies the zone, while servers without `reload` may still run an earlier one."""
-    is_coredns = not any(config.kube_dns_domain for config in dns.configurations if config.region == client)
-    reloads = any(block.all("reload") for block in server_corefiles(dns)[client].blocks)
-    is_local = match.authority is not None and match.authority.name == "kubernetes" and not match.forward
-    is_denied = is_local and _is_only_remote(namespace_of(plan, owner), client, dict(dns.namespaces))
-    return is_coredns and is_denied and not reloads
 
 
 def _check_forward_is_planned(plan: Plan, dns: Dns, client: str, rule: ZoneForward) -> Findings:
@@ -238,25 +196,6 @@ def _is_only_remote(namespace: str, client: str, namespaces: Mapping[str, Collec
     return client in namespaces and bool(holders) and client not in holders
 
 
-def _why_undecidable(plan: Plan, dns: Dns, region: str, owner: str, match: QueryHandling) -> str:
-    """Return why a missing forward is no proof of a fault, or ""."""
-    zone = zone_of(plan, owner)
-    if zone == zone_of(plan, region):
-        return "both regions have this zone: set regions[].cluster_domain or clusterset_id"
-    if match.zone != zone and _has_unread_imports(dns, region):
-        return "no server block in the part of the configuration that was evaluated"
-    if source := unmodeled_source(match):
-        return f"resolving remote zones with the {source.name} plugin ({source.position}) is not supported"
-    member = trace_from_pod(dns, region, f"pod.{database_of(plan).service_in(owner)}.{zone}")[-1]
-    if member.authority and member.name != member.query:
-        return (
-            f"names are rewritten for the {member.authority.name} plugin ({member.authority.position}); see NET-DNS-006"
-        )
-    if match.forward and domain_owner(plan, zone) and _resolves(dns, region, owner):
-        return _describe_resolver(match.forward)
-    return ""
-
-
 def _has_unread_imports(dns: Dns, region: str) -> bool:
     return any(corefile.unread for name, corefile in all_corefiles(dns) if name == region)
 
@@ -284,20 +223,6 @@ def _describe_resolver(forward: Forward) -> str:
 
 def _intermediary_gap(subject: str, owner: str, forward: Forward) -> Finding:
     return Finding(subject, f"DNS addresses of {owner}", _describe_resolver(forward), controls=_RESOLUTION)
-
-
-def _uses_intermediary(dns: Dns, region: str, owner: str, forward: Forward) -> bool:
-    """Return whether the zone resolves although no upstream belongs to a cluster.
-
-    The upstreams are then a resolver or a load balancer that no Service describes. One that does not respond is stale.
-    """
-    known = {frontend.address for frontend in dns.frontends} | {server.address for server in dns.servers}
-    direct = _direct_responses(dns)
-    return _resolves(dns, region, owner) and all(
-        target[0] not in known
-        and any(response.code in DEFINITIVE_RCODES for response in direct.get((region, target), ()))
-        for target in forward.targets
-    )
 
 
 @requirement("NET-DNS-002", skip_if=[_NO_SERVERS])
@@ -481,7 +406,7 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
         return untested
     found = _check_upstream_samples(plan, dns)
     for region, other, rule in planned_forwards(plan, dns):
-        found.add(_check_upstreams(plan, dns, region.name, other.name, rule))
+        found.add(_RemoteZone(plan, dns, region.name, other.name).check_upstreams(rule))
     found.gaps += _resolved_without_forwards(plan, dns)
     return conclude(
         expected="every upstream is a current DNS address of the remote cluster and responds",
@@ -516,91 +441,11 @@ def _check_upstream_samples(plan: Plan, dns: Dns) -> Findings:
     return found
 
 
-def _check_upstreams(plan: Plan, dns: Dns, client: str, owner: str, rule: RemoteForward) -> Findings:
-    """Check the upstreams to which `client` forwards the zone of `owner`."""
-    subject = zone_ref(plan, client, rule.zone) + f" ({rule.forward.position})"
-    found = Findings()
-    if not _frontends(plan, dns, owner):
-        found.gaps.append(Finding(subject, f"the DNS addresses of {owner} to be observed", "none was found"))
-    if _uses_intermediary(dns, client, owner, rule.forward):
-        found.gaps.append(_intermediary_gap(subject, owner, rule.forward))
-        return found
-    direct = _direct_responses(dns)
-    for target in rule.forward.targets:
-        found.examined += 1
-        path = subject + f" to {_format_target(target)}"
-        address = _check_upstream_address(plan, dns, owner, path, rule.forward, target)
-        found.remarks += address.remarks
-        if address.violations:
-            found.violations += (_with_upstream_advice(plan, dns, client, owner, wrong) for wrong in address.violations)
-            continue
-        query = _check_direct_query(path, rule.forward, direct.get((client, target), []))
-        if _is_closed_node_port(dns, client, owner, rule.forward):
-            query.violations = [_with_firewall_rule(plan, owner, target[1], finding) for finding in query.violations]
-        found.add(query)
-    found.gaps += _unsupported_upstreams(subject, rule.forward)
-    found.violations += _resolv_conf_upstreams(subject, rule.forward, owner)
-    return found
-
-
-def _check_upstream_address(
-    plan: Plan, dns: Dns, owner: str, path: str, forward: Forward, target: tuple[IPv4Address, int]
-) -> Findings:
-    """Check that an upstream is a current DNS address of `owner`. A DNS pod beside such an address is a remark."""
-    usable = {(frontend.address, frontend.port) for frontend in _frontends(plan, dns, owner)}
-    if not usable or target in usable:
-        return Findings()
-    pods = {server.address for server in dns.servers if server.region == owner}
-    if target[0] in pods and not usable.isdisjoint(forward.targets):
-        return Findings(remarks=[f"{path}: {_describe_wrong_upstream(dns, target)}"])
-    if _may_be_load_balancer(dns, owner, target[0]):
-        return Findings()
-    expected = f"a DNS address of {owner}: {format_list(map(_format_target, sorted(usable)))}"
-    observed = _describe_wrong_upstream(dns, target)
-    if not _is_cluster_address(dns, target[0]) and _is_silent(dns, target):
-        observed = "the upstream does not answer, and no Service describes it"
-    return Findings(violations=[Finding(path, expected, observed)])
-
-
 def _is_silent(dns: Dns, target: tuple[IPv4Address, int]) -> bool:
     """Return whether an upstream was queried directly, and answered no cluster."""
     direct = _direct_responses(dns)
     responses = [response for (_, upstream), sent in direct.items() if upstream == target for response in sent]
     return bool(responses) and not any(response.code for response in responses)
-
-
-def _is_closed_node_port(dns: Dns, client: str, owner: str, forward: Forward) -> bool:
-    """Return whether all upstreams are NodePorts of the owner, and no direct query to any of them is answered."""
-    frontends = (
-        frontend
-        for frontend in dns.frontends
-        if frontend.region == owner and not (frontend.internal or frontend.balancer)
-    )
-    if not {(frontend.address, frontend.port) for frontend in frontends}.issuperset(forward.targets):
-        return False
-    direct = _direct_responses(dns)
-    responses = (response for target in forward.targets for response in direct.get((client, target), []))
-    return {response.outcome for response in responses} == {ProbeOutcome.DROPPED}
-
-
-def _with_firewall_rule(plan: Plan, owner: str, port: int, finding: Finding) -> Finding:
-    return replace(
-        finding,
-        cause=f"a firewall drops the node port: the upstreams are current, but no node of {owner} answers on it",
-        advice=NextCheck(check_node_port(plan, owner, port)),
-        correction=Correction(SetupStep.DNS_FORWARDING, is_inferred=True),
-    )
-
-
-def _with_upstream_advice(plan: Plan, dns: Dns, client: str, owner: str, finding: Finding) -> Finding:
-    if _is_forwarded_wrongly(plan, dns, client, owner):
-        return _with_correction(plan, dns, client, finding)
-    current = format_list(upstreams_of(plan, dns, owner))
-    instead = f": the DNS of {owner} is at {current}" if current else ""
-    text = f"Check whether that upstream is a resolver that is down, or a mistake{instead}."
-    arguments = ("get", "configmap", *plan.dns.config_maps, "--ignore-not-found", "-o", "yaml")
-    advice = NextCheck(text, Kubectl(client, arguments, plan.dns.namespace))
-    return replace(finding, advice=advice, correction=Correction(SetupStep.DNS_FORWARDING, is_inferred=True))
 
 
 def _public_load_balancers(dns: Dns) -> Iterator[str]:
@@ -622,19 +467,13 @@ def _check_direct_query(subject: str, forward: Forward, responses: Sequence[DnsR
     return Findings(violations=[Finding(subject, "NOERROR or NXDOMAIN for a direct query", observed)])
 
 
-def _resolv_conf_upstreams(subject: str, forward: Forward, owner: str) -> Iterator[Finding]:
-    for upstream in forward.upstreams:
-        if upstream.file:
-            yield Finding(subject, f"addresses of {owner}", f"also forwarded to {upstream.file}")
-
-
 @requirement("NET-DNS-014", skip_if=[_NO_SERVERS], optional_facts=["disruption"])
 def test_servers_and_upstreams_are_redundant(plan: Plan, dns: Dns) -> Verdict:
     """Verify that neither the upstreams nor the DNS servers depend on a single node (NET-DNS-014)."""
     found = Findings(gaps=_config_gaps(plan, dns, "frontends", "servers") + _unread_imports(dns))
     for region, other, rule in planned_forwards(plan, dns):
         found.examined += 1
-        found.add(_check_upstream_redundancy(plan, dns, region.name, other.name, rule))
+        found.add(_RemoteZone(plan, dns, region.name, other.name).check_redundancy(rule))
     found.violations += _servers_on_too_few_nodes(plan, dns)
     found.gaps += _resolved_without_forwards(plan, dns)
     return conclude(
@@ -645,34 +484,6 @@ def test_servers_and_upstreams_are_redundant(plan: Plan, dns: Dns) -> Verdict:
         violations=found.violations,
         gaps=found.gaps,
     )
-
-
-def _check_upstream_redundancy(plan: Plan, dns: Dns, region: str, owner: str, rule: RemoteForward) -> Findings:
-    """Check that a region forwards the zone of `owner` to a virtual IP or to several nodes."""
-    frontends = _frontends(plan, dns, owner)
-    if not frontends:
-        return Findings(gaps=[Finding(ClusterRef(owner), f"a DNS address for {region}", "none was found")])
-    nodes = _node_addresses(frontends)
-    upstreams = {address for address, _ in rule.forward.targets}
-    if len(upstreams & nodes) >= MIN_DNS_NODES or _has_virtual_ip(dns, owner, upstreams, frontends):
-        return Findings()
-    subject = zone_ref(plan, region, rule.zone)
-    if unsupported := _unsupported_upstreams(subject, rule.forward):
-        return Findings(gaps=unsupported)
-    if _uses_intermediary(dns, region, owner, rule.forward):
-        return Findings(gaps=[_intermediary_gap(subject, owner, rule.forward)])
-    violation = Finding(
-        subject + f" ({rule.forward.position})",
-        f"upstreams on at least {MIN_DNS_NODES} nodes of {owner} ({len(nodes)} available)",
-        f"only {format_list(sorted(upstreams & nodes))}" if upstreams & nodes else "no upstream is a node address",
-        cause="a single node failure stops resolution of the zone",
-        advisory=True,
-    )
-    return Findings(violations=[violation])
-
-
-def _node_addresses(frontends: Sequence[DnsFrontend]) -> set[IPv4Address]:
-    return {frontend.address for frontend in frontends} - _virtual_ips(frontends)
 
 
 def _virtual_ips(frontends: Sequence[DnsFrontend]) -> set[IPv4Address]:
@@ -899,3 +710,188 @@ def _describe_upstreams(plan: Plan, dns: Dns) -> str:
     return format_groups(
         (rule.zone, _format_target(target)) for _, _, rule in forwards for target in rule.forward.targets
     )
+
+
+@dataclass(frozen=True)
+class _RemoteZone:
+    """The zone of the region `owner`, as the DNS servers of the region `client` resolve it."""
+
+    plan: Plan
+    dns: Dns
+    client: str
+    owner: str
+
+    def is_forwarded_wrongly(self) -> bool:
+        """Return whether the zone provably lacks its forward, or has one of which no upstream can work."""
+        rule = remote_forward(self.plan, self.dns, self.client, self.owner)
+        if rule is None:
+            return bool(self.explain_missing_forward().violations)
+        if self._uses_intermediary(rule.forward) or not _frontends(self.plan, self.dns, self.owner):
+            return False
+        # With the owner's ClusterIP, what is missing may be the route to it.
+        own = {(frontend.address, frontend.port) for frontend in self.dns.frontends if frontend.region == self.owner}
+        targets = rule.forward.targets
+        if any(target in own or _may_be_load_balancer(self.dns, self.owner, target[0]) for target in targets):
+            return False
+        return bool(targets) and all(_is_cluster_address(self.dns, address) for address, _ in targets)
+
+    def explain_missing_forward(self) -> Findings:
+        """Return a violation for a zone that is not forwarded, or a gap if that proves no fault."""
+        zone = remote_zone(self.plan, self.dns, self.client, self.owner)
+        subject = zone_ref(self.plan, self.client, zone)
+        expected = f"to be forwarded to {self.owner}"
+        found = Findings()
+        controls: tuple[str, ...] | None
+        match = trace_from_pod(self.dns, self.client, f"name.{zone}")[-1]
+        if reason := self._why_undecidable(match):
+            controls = _RESOLUTION if _resolves(self.dns, self.client, self.owner) else None
+            found.gaps.append(Finding(subject, expected, reason, controls=controls))
+        elif match.zone == zone or domain_owner(self.plan, match.zone or ".") == self.owner:
+            found.violations.append(Finding(subject, expected, _describe_handling(match)))
+        else:
+            controls = () if self._fails_after_restart(match) else None
+            found.violations.append(
+                Finding(subject, expected, "no server block", cause=_describe_handling(match), controls=controls)
+            )
+        return found
+
+    def _why_undecidable(self, match: QueryHandling) -> str:
+        """Return why a missing forward is no proof of a fault, or ""."""
+        zone = zone_of(self.plan, self.owner)
+        if zone == zone_of(self.plan, self.client):
+            return "both regions have this zone: set regions[].cluster_domain or clusterset_id"
+        if match.zone != zone and _has_unread_imports(self.dns, self.client):
+            return "no server block in the part of the configuration that was evaluated"
+        if source := unmodeled_source(match):
+            return f"resolving remote zones with the {source.name} plugin ({source.position}) is not supported"
+        service = database_of(self.plan).service_in(self.owner)
+        member = trace_from_pod(self.dns, self.client, f"pod.{service}.{zone}")[-1]
+        if member.authority and member.name != member.query:
+            plugin = member.authority
+            return f"names are rewritten for the {plugin.name} plugin ({plugin.position}); see NET-DNS-006"
+        if match.forward and domain_owner(self.plan, zone) and _resolves(self.dns, self.client, self.owner):
+            return _describe_resolver(match.forward)
+        return ""
+
+    def _fails_after_restart(self, match: QueryHandling) -> bool:
+        """Return whether the Corefile denies the zone, while servers without `reload` may still run an earlier one."""
+        dns, client = self.dns, self.client
+        is_coredns = not any(config.kube_dns_domain for config in dns.configurations if config.region == client)
+        reloads = any(block.all("reload") for block in server_corefiles(dns)[client].blocks)
+        is_local = match.authority is not None and match.authority.name == "kubernetes" and not match.forward
+        is_denied = is_local and _is_only_remote(namespace_of(self.plan, self.owner), client, dict(dns.namespaces))
+        return is_coredns and is_denied and not reloads
+
+    def _uses_intermediary(self, forward: Forward) -> bool:
+        """Return whether the zone resolves although no upstream belongs to a cluster.
+
+        The upstreams are then a resolver or a load balancer that no Service describes. A silent one is stale.
+        """
+        known = {frontend.address for frontend in self.dns.frontends} | {server.address for server in self.dns.servers}
+        direct = _direct_responses(self.dns)
+        return _resolves(self.dns, self.client, self.owner) and all(
+            target[0] not in known
+            and any(response.code in DEFINITIVE_RCODES for response in direct.get((self.client, target), ()))
+            for target in forward.targets
+        )
+
+    def check_upstreams(self, rule: RemoteForward) -> Findings:
+        """Check the upstreams to which `client` forwards the zone of `owner`."""
+        subject = zone_ref(self.plan, self.client, rule.zone) + f" ({rule.forward.position})"
+        found = Findings()
+        if not _frontends(self.plan, self.dns, self.owner):
+            found.gaps.append(Finding(subject, f"the DNS addresses of {self.owner} to be observed", "none was found"))
+        if self._uses_intermediary(rule.forward):
+            found.gaps.append(_intermediary_gap(subject, self.owner, rule.forward))
+            return found
+        direct = _direct_responses(self.dns)
+        for target in rule.forward.targets:
+            found.examined += 1
+            path = subject + f" to {_format_target(target)}"
+            address = self._check_upstream_address(path, rule.forward, target)
+            found.remarks += address.remarks
+            if address.violations:
+                found.violations += (self._with_upstream_advice(wrong) for wrong in address.violations)
+                continue
+            query = _check_direct_query(path, rule.forward, direct.get((self.client, target), []))
+            if self._is_closed_node_port(rule.forward):
+                query.violations = [
+                    replace(
+                        finding,
+                        cause="a firewall drops the node port: the upstreams are current, "
+                        f"but no node of {self.owner} answers on it",
+                        advice=NextCheck(check_node_port(self.plan, self.owner, target[1])),
+                        correction=Correction(SetupStep.DNS_FORWARDING, is_inferred=True),
+                    )
+                    for finding in query.violations
+                ]
+            found.add(query)
+        found.gaps += _unsupported_upstreams(subject, rule.forward)
+        for upstream in rule.forward.upstreams:
+            if upstream.file:
+                observed = f"also forwarded to {upstream.file}"
+                found.violations.append(Finding(subject, f"addresses of {self.owner}", observed))
+        return found
+
+    def _check_upstream_address(self, path: str, forward: Forward, target: tuple[IPv4Address, int]) -> Findings:
+        """Check that an upstream is a current DNS address of `owner`. A DNS pod beside such an address is a remark."""
+        usable = {(frontend.address, frontend.port) for frontend in _frontends(self.plan, self.dns, self.owner)}
+        if not usable or target in usable:
+            return Findings()
+        pods = {server.address for server in self.dns.servers if server.region == self.owner}
+        if target[0] in pods and not usable.isdisjoint(forward.targets):
+            return Findings(remarks=[f"{path}: {_describe_wrong_upstream(self.dns, target)}"])
+        if _may_be_load_balancer(self.dns, self.owner, target[0]):
+            return Findings()
+        expected = f"a DNS address of {self.owner}: {format_list(map(_format_target, sorted(usable)))}"
+        observed = _describe_wrong_upstream(self.dns, target)
+        if not _is_cluster_address(self.dns, target[0]) and _is_silent(self.dns, target):
+            observed = "the upstream does not answer, and no Service describes it"
+        return Findings(violations=[Finding(path, expected, observed)])
+
+    def _is_closed_node_port(self, forward: Forward) -> bool:
+        """Return whether all upstreams are NodePorts of the owner, and no direct query to any of them is answered."""
+        frontends = (
+            frontend
+            for frontend in self.dns.frontends
+            if frontend.region == self.owner and not (frontend.internal or frontend.balancer)
+        )
+        if not {(frontend.address, frontend.port) for frontend in frontends}.issuperset(forward.targets):
+            return False
+        direct = _direct_responses(self.dns)
+        responses = (response for target in forward.targets for response in direct.get((self.client, target), []))
+        return {response.outcome for response in responses} == {ProbeOutcome.DROPPED}
+
+    def _with_upstream_advice(self, finding: Finding) -> Finding:
+        if self.is_forwarded_wrongly():
+            return _with_correction(self.plan, self.dns, self.client, finding)
+        current = format_list(upstreams_of(self.plan, self.dns, self.owner))
+        instead = f": the DNS of {self.owner} is at {current}" if current else ""
+        text = f"Check whether that upstream is a resolver that is down, or a mistake{instead}."
+        arguments = ("get", "configmap", *self.plan.dns.config_maps, "--ignore-not-found", "-o", "yaml")
+        advice = NextCheck(text, Kubectl(self.client, arguments, self.plan.dns.namespace))
+        return replace(finding, advice=advice, correction=Correction(SetupStep.DNS_FORWARDING, is_inferred=True))
+
+    def check_redundancy(self, rule: RemoteForward) -> Findings:
+        """Check that `client` forwards the zone of `owner` to a virtual IP or to several nodes."""
+        frontends = _frontends(self.plan, self.dns, self.owner)
+        if not frontends:
+            gap = Finding(ClusterRef(self.owner), f"a DNS address for {self.client}", "none was found")
+            return Findings(gaps=[gap])
+        nodes = {frontend.address for frontend in frontends} - _virtual_ips(frontends)
+        upstreams = {address for address, _ in rule.forward.targets}
+        if len(upstreams & nodes) >= MIN_DNS_NODES or _has_virtual_ip(self.dns, self.owner, upstreams, frontends):
+            return Findings()
+        subject = zone_ref(self.plan, self.client, rule.zone)
+        if unsupported := _unsupported_upstreams(subject, rule.forward):
+            return Findings(gaps=unsupported)
+        if self._uses_intermediary(rule.forward):
+            return Findings(gaps=[_intermediary_gap(subject, self.owner, rule.forward)])
+        violation = Finding(
+            subject + f" ({rule.forward.position})",
+            f"upstreams on at least {MIN_DNS_NODES} nodes of {self.owner} ({len(nodes)} available)",
+            f"only {format_list(sorted(upstreams & nodes))}" if upstreams & nodes else "no upstream is a node address",
+            cause="a single node failure stops resolution of the zone",
+            advisory=True,
+        )
+        return Findings(violations=[violation])

@@ -3,7 +3,7 @@
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from meshproof import ClusterRef, PodRef, RegionRef, requirement
 from meshproof.analysis.formation.members import database_of
@@ -61,7 +61,7 @@ def test_every_cluster_has_its_policy(plan: Plan, policies: Policies) -> Verdict
     unread = {gap.region for gap in policies.gaps_in("objects", "namespaces")}
     for region in plan.regions:
         if region.name not in unread:
-            found.add(_check_selection(plan, policies, snapshot, region.name))
+            found.add(_DatabaseSelection(plan, policies, snapshot).check(region.name))
     return conclude(
         expected=f"every cluster has {_directions(plan)} policy that selects its database pods",
         examined=len(plan.regions) - len(unread) if policies.objects or not found.gaps else 0,
@@ -72,19 +72,111 @@ def test_every_cluster_has_its_policy(plan: Plan, policies: Policies) -> Verdict
     )
 
 
-def _check_selection(plan: Plan, policies: Policies, snapshot: PolicySnapshot, region: str) -> Findings:
-    """Return the findings for the first database pod of a region that lacks a valid policy."""
-    local = _enforced_policies(snapshot, region)
-    found = Findings()
-    for pod in database_endpoints(plan, policies, region):
-        selecting = [(policy, selected_directions(snapshot, policy, pod)) for policy in local]
-        found.gaps = found.gaps or list(_invalid_policies(snapshot, region, selecting))
-        covered = {direction for _, directions in selecting for direction in directions}
-        missing = [direction for direction in restricted_directions(plan) if direction not in covered]
-        if missing:
-            found.add(_explain_missing_policy(plan, policies, snapshot, pod, local, missing))
-            break
-    return found
+@dataclass(frozen=True)
+class _DatabaseSelection:
+    """Finds out whether a cluster's policies select its database pods, and why not. `snapshot` models `policies`."""
+
+    plan: Plan
+    policies: Policies
+    snapshot: PolicySnapshot
+
+    def check(self, region: str) -> Findings:
+        """Return the findings for the first database pod of a region that lacks a valid policy."""
+        local = _enforced_policies(self.snapshot, region)
+        found = Findings()
+        for pod in database_endpoints(self.plan, self.policies, region):
+            selecting = [(policy, selected_directions(self.snapshot, policy, pod)) for policy in local]
+            found.gaps = found.gaps or list(_invalid_policies(self.snapshot, region, selecting))
+            covered = {direction for _, directions in selecting for direction in directions}
+            missing = [direction for direction in restricted_directions(self.plan) if direction not in covered]
+            if missing:
+                found.add(self._explain_missing_policy(pod, local, missing))
+                break
+        return found
+
+    def _explain_missing_policy(self, pod: Endpoint, local: list[Policy], missing: list[Direction]) -> Findings:
+        region = pod.cluster
+        unmodelled = [next(unmodelled_policies(self.snapshot, pod, direction), None) for direction in missing]
+        if all(unmodelled):
+            return Findings(
+                gaps=[Finding(ClusterRef(region), "policies of modelled kinds", f"{unmodelled[0]} may apply")]
+            )
+        uncovered = format_list(direction.value for direction in missing)
+        violation = Finding(
+            ClusterRef(region),
+            f"{_directions(self.plan)} policy that selects the database pods of {region}",
+            self._describe_mismatch(local, pod)
+            or f"none of {len(local)} policies selects the database pod {pod.name} for {uncovered}",
+            cause="policies are not replicated between clusters" if not local and not self.snapshot.ignored else None,
+            setting=self._staged_policy(pod, missing),
+            refutes=None if Direction.INGRESS in missing else (),
+        )
+        if violation.setting:
+            return Findings(violations=[violation])
+        return Findings(violations=[self._with_policy_step(pod, violation)])
+
+    def _with_policy_step(self, pod: Endpoint, violation: Finding) -> Finding:
+        """Name the policies that the other regions have. If the cluster has one too, the labels may be wrong."""
+        region = pod.cluster
+        elsewhere = self._selecting_policies_elsewhere(region)
+        names = {name for name, _ in elsewhere}
+        local = {policy.name for policy in self.snapshot.policies if policy.cluster == region}
+        if not (names and names.isdisjoint(local)):
+            return replace(violation, correction=Correction(SetupStep.POLICY, is_inferred=True))
+        policy = f"{_directions(self.plan)} policy that selects the database pods in {pod.namespace}"
+        missing, regions = format_list(sorted(names)), format_list(sorted({other for _, other in elsewhere}))
+        fix = Fix(FixKind.MISSING_POLICY, f"In {region}, apply {policy}, like {missing} in {regions}.")
+        observed = f"{missing} not found; {violation.observed}"
+        return replace(violation, observed=observed, advice=fix, correction=Correction(SetupStep.POLICY))
+
+    def _selecting_policies_elsewhere(self, region: str) -> set[tuple[str, str]]:
+        """Return (name, region) of the policies that select the first database pod of each other region."""
+        return {
+            (policy.name, other.name)
+            for other in self.plan.others(region)
+            for peer in database_endpoints(self.plan, self.policies, other.name)[:1]
+            for policy in _enforced_policies(self.snapshot, other.name)
+            if selected_directions(self.snapshot, policy, peer)
+        }
+
+    def _staged_policy(self, pod: Endpoint, missing: list[Direction]) -> Setting | None:
+        """Return a staged policy that would select the pod in a missing direction if it were enforced."""
+        for staged in self.policies.objects:
+            if staged.region != pod.cluster or not staged.kind.startswith("Staged"):
+                continue
+            kind = staged.kind.removeprefix("Staged")
+            enforced = ApiObject(staged.region, json.loads(staged.document) | {"kind": kind})
+            for policy in snapshot_from(self.snapshot.engine, [enforced]).policies:
+                if selected_directions(self.snapshot, policy, pod).intersection(missing):
+                    setting = calico_setting(
+                        staged.region,
+                        staged.kind,
+                        staged.name,
+                        path="kind",
+                        effect="is staged, so the policy selects the database pods but is not enforced",
+                    )
+                    return replace(setting, namespace=staged.namespace)
+        return None
+
+    def _describe_mismatch(self, local: list[Policy], pod: Endpoint) -> str:
+        """Describe a cluster that has no policies or those of another region; otherwise return ""."""
+        if ignored := [
+            f"{ignored.rule}: {ignored.explanation}"
+            for ignored in self.snapshot.ignored
+            if ignored.cluster == pod.cluster
+        ]:
+            return f"no enforced policy selects the database pods; not enforced: {format_list(ignored, limit=3)}"
+        if not local:
+            return "the cluster has no enforced policy"
+        unused = [policy for policy in local if not selected_directions(self.snapshot, policy, pod)]
+        return format_list(sorted(set(self._misplaced_policies(unused, pod.cluster))))
+
+    def _misplaced_policies(self, local: list[Policy], region: str) -> Iterator[str]:
+        for other in self.plan.others(region):
+            pod = replace(database_endpoints(self.plan, self.policies, other.name)[0], cluster=region)
+            for policy in local:
+                if selected_directions(self.snapshot, policy, pod):
+                    yield f"{policy.path} selects the labels of {other.name}"
 
 
 def _enforced_policies(snapshot: PolicySnapshot, region: str) -> list[Policy]:
@@ -109,109 +201,6 @@ def _invalid_policies(
     for policy, directions, error in invalid:
         if directions - covered:
             yield Finding(ClusterRef(region) + f": {policy.path}", "a valid policy", error)
-
-
-def _explain_missing_policy(
-    plan: Plan,
-    policies: Policies,
-    snapshot: PolicySnapshot,
-    pod: Endpoint,
-    local: list[Policy],
-    missing: list[Direction],
-) -> Findings:
-    region = pod.cluster
-    unmodelled = [next(unmodelled_policies(snapshot, pod, direction), None) for direction in missing]
-    if all(unmodelled):
-        return Findings(gaps=[Finding(ClusterRef(region), "policies of modelled kinds", f"{unmodelled[0]} may apply")])
-    uncovered = format_list(direction.value for direction in missing)
-    violation = Finding(
-        ClusterRef(region),
-        f"{_directions(plan)} policy that selects the database pods of {region}",
-        _describe_mismatch(plan, policies, snapshot, local, pod)
-        or f"none of {len(local)} policies selects the database pod {pod.name} for {uncovered}",
-        cause="policies are not replicated between clusters" if not local and not snapshot.ignored else None,
-        setting=_staged_policy(policies, snapshot, pod, missing),
-        refutes=None if Direction.INGRESS in missing else (),
-    )
-    if violation.setting:
-        return Findings(violations=[violation])
-    return Findings(violations=[_with_policy_step(plan, policies, snapshot, pod, violation)])
-
-
-def _with_policy_step(
-    plan: Plan, policies: Policies, snapshot: PolicySnapshot, pod: Endpoint, violation: Finding
-) -> Finding:
-    """Name the policies that the other regions have. If the cluster has one too, the labels may be wrong."""
-    region = pod.cluster
-    elsewhere = _selecting_policies_elsewhere(plan, policies, snapshot, region)
-    names = {name for name, _ in elsewhere}
-    local = {policy.name for policy in snapshot.policies if policy.cluster == region}
-    if not (names and names.isdisjoint(local)):
-        return replace(violation, correction=Correction(SetupStep.POLICY, is_inferred=True))
-    policy = f"{_directions(plan)} policy that selects the database pods in {pod.namespace}"
-    missing, regions = format_list(sorted(names)), format_list(sorted({other for _, other in elsewhere}))
-    fix = Fix(FixKind.MISSING_POLICY, f"In {region}, apply {policy}, like {missing} in {regions}.")
-    observed = f"{missing} not found; {violation.observed}"
-    return replace(violation, observed=observed, advice=fix, correction=Correction(SetupStep.POLICY))
-
-
-def _selecting_policies_elsewhere(
-    plan: Plan, policies: Policies, snapshot: PolicySnapshot, region: str
-) -> set[tuple[str, str]]:
-    """Return (name, region) of the policies that select the first database pod of each other region."""
-    return {
-        (policy.name, other.name)
-        for other in plan.others(region)
-        for peer in database_endpoints(plan, policies, other.name)[:1]
-        for policy in _enforced_policies(snapshot, other.name)
-        if selected_directions(snapshot, policy, peer)
-    }
-
-
-def _staged_policy(
-    policies: Policies, snapshot: PolicySnapshot, pod: Endpoint, missing: list[Direction]
-) -> Setting | None:
-    """Return a staged policy that would select the pod in a missing direction if it were enforced."""
-    for staged in policies.objects:
-        if staged.region != pod.cluster or not staged.kind.startswith("Staged"):
-            continue
-        kind = staged.kind.removeprefix("Staged")
-        enforced = ApiObject(staged.region, json.loads(staged.document) | {"kind": kind})
-        for policy in snapshot_from(snapshot.engine, [enforced]).policies:
-            if selected_directions(snapshot, policy, pod).intersection(missing):
-                setting = calico_setting(
-                    staged.region,
-                    staged.kind,
-                    staged.name,
-                    path="kind",
-                    effect="is staged, so the policy selects the database pods but is not enforced",
-                )
-                return replace(setting, namespace=staged.namespace)
-    return None
-
-
-def _describe_mismatch(
-    plan: Plan, policies: Policies, snapshot: PolicySnapshot, local: list[Policy], pod: Endpoint
-) -> str:
-    """Describe a cluster that has no policies or those of another region; otherwise return ""."""
-    if ignored := [
-        f"{ignored.rule}: {ignored.explanation}" for ignored in snapshot.ignored if ignored.cluster == pod.cluster
-    ]:
-        return f"no enforced policy selects the database pods; not enforced: {format_list(ignored, limit=3)}"
-    if not local:
-        return "the cluster has no enforced policy"
-    unused = [policy for policy in local if not selected_directions(snapshot, policy, pod)]
-    return format_list(sorted(set(_misplaced_policies(plan, policies, snapshot, unused, pod.cluster))))
-
-
-def _misplaced_policies(
-    plan: Plan, policies: Policies, snapshot: PolicySnapshot, local: list[Policy], region: str
-) -> Iterator[str]:
-    for other in plan.others(region):
-        pod = replace(database_endpoints(plan, policies, other.name)[0], cluster=region)
-        for policy in local:
-            if selected_directions(snapshot, policy, pod):
-                yield f"{policy.path} selects the labels of {other.name}"
 
 
 @requirement("NET-POL-002", skip_if=[_NO_DATABASE_ROLE, _NO_REGION_LABEL])

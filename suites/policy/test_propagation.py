@@ -162,11 +162,20 @@ def _check_flows_without_labels(flows: Iterable[ObservedFlow]) -> Findings:
 def _check_denial_ends(flows: Iterable[ObservedFlow]) -> Findings:
     """Check that a pod without the database labels is as reachable as the pod without a role next to it."""
     failed = [flow for flow in flows if flow.result is not FlowResult.PASSED]
-    still_denied = group_by_peers(flow for flow in failed if not flow.uncertainty)
-    undecided = group_by_peers(flow for flow in failed if flow.uncertainty)
+    expected = "to be allowed while the pod lacks the database labels"
     found = Findings()
-    found.violations += map(_still_denied_finding, still_denied.values())
-    found.gaps += map(_unreachable_finding, undecided.values())
+    for group in group_by_peers(flow for flow in failed if not flow.uncertainty).values():
+        violation = Finding(
+            subject=flow_subject(group[0]),
+            expected=f"{format_flows(group)} {expected}",
+            observed="blocked, although a pod without a role on the same node is reachable",
+            cause="the CNI agent has not processed the removal of the labels",
+            refutes=(),
+        )
+        found.violations.append(violation)
+    for group in group_by_peers(flow for flow in failed if flow.uncertainty).values():
+        observed = f"did not pass, but {group[0].uncertainty}"
+        found.gaps.append(Finding(flow_subject(group[0]), f"{format_flows(group)} {expected}", observed))
     return found
 
 
@@ -182,7 +191,14 @@ def _check_access_ends(flows: Sequence[ObservedFlow]) -> Findings:
         if decisive.uncertainty:
             found.gaps.append(inconclusive_finding([decisive]))
         elif flow.result is FlowResult.PASSED:
-            found.violations.append(_still_allowed_finding(flow))
+            found.violations.append(
+                Finding(
+                    subject=flow_subject(flow),
+                    expected=f"{flow.port_label} to be denied while the pod lacks the database labels",
+                    observed="open, although it is denied to a pod without a role on the same node",
+                    cause="the removal of the labels has not reached the source's node or cluster",
+                )
+            )
     return found
 
 
@@ -204,30 +220,6 @@ def _blocked_finding(group: list[ObservedFlow]) -> Finding:
         symptom_of="NET-POL-005",  # whatever blocks this flow for unchanged pods also blocks it here
         refutes=(),  # a declared flow that is closed opens no port
     )
-
-
-def _still_denied_finding(group: list[ObservedFlow]) -> Finding:
-    return Finding(
-        subject=flow_subject(group[0]),
-        expected=f"{format_flows(group)} to be allowed while the pod lacks the database labels",
-        observed="blocked, although a pod without a role on the same node is reachable",
-        cause="the CNI agent has not processed the removal of the labels",
-        refutes=(),
-    )
-
-
-def _still_allowed_finding(flow: ObservedFlow) -> Finding:
-    return Finding(
-        subject=flow_subject(flow),
-        expected=f"{flow.port_label} to be denied while the pod lacks the database labels",
-        observed="open, although it is denied to a pod without a role on the same node",
-        cause="the removal of the labels has not reached the source's node or cluster",
-    )
-
-
-def _unreachable_finding(group: list[ObservedFlow]) -> Finding:
-    expected = f"{format_flows(group)} to be allowed while the pod lacks the database labels"
-    return Finding(flow_subject(group[0]), expected, f"did not pass, but {group[0].uncertainty}")
 
 
 def _established_remarks(enforcement: Enforcement) -> Iterator[str]:

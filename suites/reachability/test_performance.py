@@ -113,8 +113,24 @@ def test_throughput_ratio_within_budget(plan: Plan, performance: PathPerformance
 def test_latency_within_budget_and_like_peers(plan: Plan, performance: PathPerformance) -> Verdict:
     """Verify the 99th percentile of the RTT against its budget, and each median against its peers (NET-POD-017)."""
     budgets, samples = plan.budgets, _with_rtts(performance)
-    over_budget = _p99_over_budget(budgets, performance)
-    over_peers = _median_over_peers(budgets, performance)
+    over_budget = _slow_places(
+        performance,
+        limit=lambda sample: to_microseconds(budgets.rtt),
+        share=0.01,
+        expected=f"p99 at most {_ms(budgets.rtt)}",
+        cause="a longer route, or queuing",
+        advisory=not budgets.declares("rtt"),
+    )
+    limits = rtt_limits(budgets, samples)
+    over_peers = _slow_places(
+        performance,
+        limit=lambda sample: limits.get(sample.pair.regions, to_microseconds(budgets.rtt)),
+        share=0.5,
+        expected=f"a median within {_ms(budgets.rtt_spread)} or {RTT_SPREAD_RATIO:.0%} of other pairs "
+        "of the same regions",
+        cause="a detour, or a queue on that node or link",
+        advisory=not budgets.declares("rtt_spread"),
+    )
     # One delay can exceed both limits, and is reported for the one that fails the gate.
     violations = (over_budget or over_peers) if budgets.declares("rtt") else (over_peers or over_budget)
     by_regions = group_by_regions((sample.pair, rtt) for sample in samples for rtt in sample.microseconds)
@@ -125,30 +141,6 @@ def test_latency_within_budget_and_like_peers(plan: Plan, performance: PathPerfo
         measured="; ".join(f"{name}: {_percentiles(rtts)}" for name, rtts in by_regions.items()),
         violations=violations,
         gaps=_rtt_gaps(plan, performance),
-    )
-
-
-def _p99_over_budget(budgets: Budgets, performance: PathPerformance) -> list[Finding]:
-    return _slow_places(
-        performance,
-        limit=lambda sample: to_microseconds(budgets.rtt),
-        share=0.01,
-        expected=f"p99 at most {_ms(budgets.rtt)}",
-        cause="a longer route, or queuing",
-        advisory=not budgets.declares("rtt"),
-    )
-
-
-def _median_over_peers(budgets: Budgets, performance: PathPerformance) -> list[Finding]:
-    limits = rtt_limits(budgets, _with_rtts(performance))
-    return _slow_places(
-        performance,
-        limit=lambda sample: limits.get(sample.pair.regions, to_microseconds(budgets.rtt)),
-        share=0.5,
-        expected=f"a median within {_ms(budgets.rtt_spread)} or {RTT_SPREAD_RATIO:.0%} of other pairs "
-        "of the same regions",
-        cause="a detour, or a queue on that node or link",
-        advisory=not budgets.declares("rtt_spread"),
     )
 
 

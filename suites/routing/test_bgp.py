@@ -151,20 +151,16 @@ def _no_reflector(region: RegionPlan, nodes: int, peerings: Peerings) -> Finding
 def _wrong_cluster_id(node: Node, cluster_id: str | None, region: RegionPlan, peerings: Peerings) -> Iterator[Finding]:
     subject = "reflector " + NodeRef(node.region, node.name)
     if cluster_id is None:
-        yield _no_cluster_id(subject, region, peerings)
+        yield Finding(
+            subject,
+            expected="a route reflector cluster id",
+            observed="no cluster id",
+            cause="a node without a cluster id does not reflect routes",
+            advice=peerings.set_up_reflectors(region),
+            correction=_REFLECTORS,
+        )
     elif region.cluster_id is not None and cluster_id != region.cluster_id:
         yield Finding(subject, f"cluster id {region.cluster_id}", f"cluster id {cluster_id}")
-
-
-def _no_cluster_id(subject: str, region: RegionPlan, peerings: Peerings) -> Finding:
-    return Finding(
-        subject,
-        expected="a route reflector cluster id",
-        observed="no cluster id",
-        cause="a node without a cluster id does not reflect routes",
-        advice=peerings.set_up_reflectors(region),
-        correction=_REFLECTORS,
-    )
 
 
 def _check_shared_cluster_ids(clusters_by_id: Mapping[str, set[str]], configuration: MeshConfiguration) -> Findings:

@@ -304,7 +304,7 @@ def _group_connection_failures(
     ):
         for remote, problem in problems:
             link = links[remote, problem][0]
-            message = _error_of(link) if link else ""
+            message = (link.reconnect_error or link.message) if link else ""
             yield Finding(
                 PathRef(describe_nodes(nodes, inventory), remote_ref(plan, remote)),
                 "connected, ready and synchronized",
@@ -459,10 +459,6 @@ def _problem(link: RemoteCluster | None) -> str | None:
     if not link.ready:
         return "connected, but not ready"
     return "connected, but not synchronized" if link.synced is False else None
-
-
-def _error_of(link: RemoteCluster) -> str:
-    return link.reconnect_error or link.message
 
 
 def _id_mismatch(link: RemoteCluster | None, remote: RegionPlan) -> str | None:

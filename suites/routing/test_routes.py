@@ -95,9 +95,25 @@ def test_nodes_have_routes_to_all_remote_blocks(
         return check_node_routes(plan, inventory, forwarding)
     fib = _Fib(plan, inventory, addressing, forwarding, routing, configuration)
     routes = _check_block_routes(fib)
-    violations = [*_missing_routes(fib, routes), *_routes_outside_tunnel(fib, routes)]
+    violations = fib.findings(routes.missing, "a unicast route", fib.missing_route_cause, fib.missing_route_layer)
+    violations += fib.findings(
+        routes.bypassing,
+        f"an output device of type {plan.encapsulation.value}",
+        "a static route, or the source cluster does not use this encapsulation for the block",
+    )
     if fib.knows_all_owners:
-        violations += [*_wrong_next_hops(fib, routes), *_unrouted_borrowed_addresses(fib), *_stale_routes(fib)]
+        violations += fib.findings(
+            routes.misdirected, "the block's owner as next hop", fib.next_hop_cause, fib.next_hop_layer
+        )
+        violations += fib.findings(
+            fib.unrouted_addresses(),
+            "a route to the node that hosts the address",
+            "the address is outside its node's blocks, and its /32 is not advertised or is filtered",
+            fib.missing_route_layer,
+        )
+        violations += fib.findings(
+            fib.stale_routes(), "no route to an unallocated block", "the route is stale", fib.next_hop_layer
+        )
     return conclude(
         expected="every node routes each remote IPAM block to its owner, with the planned encapsulation",
         examined=routes.examined,
@@ -120,30 +136,6 @@ def _check_block_routes(fib: "_Fib") -> "_BlockRoutes":
         for route in filter(None, (covering, *more_specific)):
             routes.check_route(fib, nodes, block, route, is_covering=route is covering)
     return routes
-
-
-def _missing_routes(fib: "_Fib", routes: "_BlockRoutes") -> list[Finding]:
-    return fib.findings(routes.missing, "a unicast route", fib.missing_route_cause, fib.missing_route_layer)
-
-
-def _routes_outside_tunnel(fib: "_Fib", routes: "_BlockRoutes") -> list[Finding]:
-    cause = "a static route, or the source cluster does not use this encapsulation for the block"
-    return fib.findings(routes.bypassing, f"an output device of type {fib.plan.encapsulation.value}", cause)
-
-
-def _wrong_next_hops(fib: "_Fib", routes: "_BlockRoutes") -> list[Finding]:
-    return fib.findings(routes.misdirected, "the block's owner as next hop", fib.next_hop_cause, fib.next_hop_layer)
-
-
-def _unrouted_borrowed_addresses(fib: "_Fib") -> list[Finding]:
-    expected = "a route to the node that hosts the address"
-    cause = "the address is outside its node's blocks, and its /32 is not advertised or is filtered"
-    return fib.findings(fib.unrouted_addresses(), expected, cause, fib.missing_route_layer)
-
-
-def _stale_routes(fib: "_Fib") -> list[Finding]:
-    expected = "no route to an unallocated block"
-    return fib.findings(fib.stale_routes(), expected, "the route is stale", fib.next_hop_layer)
 
 
 @requirement("NET-ROUTE-011", needs=["node-probes"], optional_facts=["forwarding", "routing", "node-probes"])
@@ -389,7 +381,8 @@ def _unplanned_prefix(
 ) -> Finding:
     """Attribute the prefix to a redistributed kernel route, or else to a missing export filter."""
     if prefix in redistributed and prefix != DEFAULT_ROUTE:  # every node has one
-        cause = _redistribution_cause(redistributed[prefix])
+        nodes = format_list(map(qualify_name, redistributed[prefix]))
+        cause = f"BIRD redistributes a kernel route that was added on {nodes}"
         return Finding(subject, "not advertised", observed, cause=cause, layer=Layer.FIB)
     cause = "an export filter is missing, or a node advertises a prefix that it does not own"
     # A lost session can leave a planned prefix stale, but only a wrong service CIDR adds a foreign one.
@@ -1138,10 +1131,6 @@ def _kernel_imports(routing: Routing) -> dict[IPv4Network, list[NodeKey]]:
         if route.from_kernel:
             importers[route.prefix] += nodes
     return dict(importers)
-
-
-def _redistribution_cause(nodes: Sequence[NodeKey]) -> str:
-    return f"BIRD redistributes a kernel route that was added on {format_list(map(qualify_name, nodes))}"
 
 
 def check_node_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding, *, services: bool = False) -> Verdict:

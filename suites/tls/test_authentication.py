@@ -67,7 +67,8 @@ def _with_declared_ca(tls: Tls, handshakes: list[PresentedChain]) -> list[Presen
 def _console_gaps(plan: Plan, tls: Tls, handshakes: list[PresentedChain], plain: list[Login]) -> Iterator[Finding]:
     for handshake in handshakes:
         if handshake.verified is None:
-            yield _handshake_gap(handshake)
+            subject = _pod(handshake) + f", console port, from {handshake.source}"
+            yield Finding(subject, "a certificate to be presented", handshake.detail)
     for login in plain:
         if login.accepted is None:
             yield Finding(_pod(login), "a response to plain HTTP, or a closed connection", login.detail)
@@ -229,11 +230,6 @@ def _describe_client(login: Login) -> str:
         LoginKind.PUBLISHED_PASSWORD: f"{login.user} with the published password",
         LoginKind.FOREIGN_NODE: "a node with a certificate from an untrusted CA",
     }.get(login.attempt, login.user)
-
-
-def _handshake_gap(handshake: PresentedChain) -> Finding:
-    subject = _pod(handshake) + f", console port, from {handshake.source}"
-    return Finding(subject, "a certificate to be presented", handshake.detail)
 
 
 def _coverage_gaps(plan: Plan, tls: Tls, probed: set[str], ports: list[int]) -> list[Finding]:

@@ -318,7 +318,8 @@ def _blame_dead_paths(
 ) -> list[Finding]:
     """Name lost pod traffic as the cause, if it explains every failed connection."""
     if plan.cni is Cni.CILIUM_CLUSTERMESH and _needs_dead_paths(results, dead):
-        return [_as_symptom_of_pod_traffic(finding) for finding in violations]
+        cause = "a NodePort forwards to a pod on another node, which this node does not reach"
+        return [replace(finding, cause=cause, symptom_of="NET-POD-006", effects=()) for finding in violations]
     failed = {
         (connection.source, connection.target)
         for connection, (outcome, _) in results.items()
@@ -336,11 +337,6 @@ def _needs_dead_paths(results: Mapping["_Connection", PairResult], dead: Collect
     return bool(silent) and all(
         any(node[0] == other[0] and (node, other) in dead for other in answering) for node in silent
     )
-
-
-def _as_symptom_of_pod_traffic(finding: Finding) -> Finding:
-    cause = "a NodePort forwards to a pod on another node, which this node does not reach"
-    return replace(finding, cause=cause, symptom_of="NET-POD-006", effects=())
 
 
 class _Connection(NamedTuple):

@@ -49,7 +49,7 @@ class _Pod(ProbePod):
 
 
 class Mesh:
-    """The `LabAdmin` of fault steps and the agent's `CommandExecutor`. A pod's name is that of its network namespace."""
+    """The `LabAdmin` of fault steps and the agent's `CommandExecutor`. A pod is named after its network namespace."""
 
     def __init__(self, pid):
         """Connect the pods, in the namespaces of the `unshare` process that runs `BUILD`."""
