@@ -279,12 +279,11 @@ def remove(clusters: Clusters, probe_set: ProbeSet, *, keep_namespace: bool = Fa
     Raises:
         ProbeError: a deletion failed. The remaining pods exit when they expire.
     """
-    selector = f"{OWNED}=true,{RUN}={probe_set.run}"
 
     def clear(cluster: Cluster) -> None:
         # List by label: a create request whose response was lost may still have succeeded.
         for namespace in namespaces(clusters.fleet, cluster.region):
-            pods = cluster.items(pods_path(namespace), labelSelector=selector)
+            pods = list_run_pods(cluster, namespace, probe_set.run)
             map_concurrently(partial(_delete_pod, cluster, namespace), pods, limit=IDLE_CONNECTIONS)
             delete_owner(cluster, namespace, probe_set.run)
         if not keep_namespace:
@@ -618,9 +617,8 @@ def start_when_ready(
         return []
     states = dict.fromkeys(waiting, PodState("the API does not list the pod yet"))
     starting: list[tuple[ProbePod, Future[T]]] = []
-    selector = f"{OWNED}=true,{RUN}={run}"
     pool = region_pool()
-    for resource, state in _follow_pods(cluster, pods[0].namespace, selector, within):
+    for resource, state in _follow_pods(cluster, pods[0].namespace, _run_selector(run), within):
         name = resource["metadata"]["name"]
         if name in waiting:
             if not state.omits_cause_of(states[name]):
@@ -781,6 +779,15 @@ def ipv6_of(pod: KubeObject) -> IPv6Address | None:
 def pods_path(namespace: str) -> str:
     """Return the API path of a namespace's pods."""
     return f"/api/v1/namespaces/{namespace}/pods"
+
+
+def list_run_pods(cluster: Cluster, namespace: str, run: str) -> list[KubeObject]:
+    """Return the pods that a run has created in a namespace. Raises ProbeError."""
+    return cluster.items(pods_path(namespace), labelSelector=_run_selector(run))
+
+
+def _run_selector(run: str) -> str:
+    return f"{OWNED}=true,{RUN}={run}"
 
 
 def _pod_path(namespace: str, name: str) -> str:

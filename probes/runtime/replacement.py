@@ -8,7 +8,7 @@ from functools import partial
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
-from meshproof.kube.labels import OWNED, ROLE, RUN
+from meshproof.kube.labels import ROLE
 from meshproof.model.facts import Gap
 from meshproof.model.facts.availability import State
 from meshproof.model.fleet import Fleet
@@ -145,9 +145,7 @@ def _still_faulty(
 def _list_probe_pods(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster) -> dict[str, KubeObject]:
     pods: list[KubeObject] = []
     for namespace in deploy.namespaces(fleet, cluster.region):
-        pods += cluster.items(
-            f"/api/v1/namespaces/{namespace}/pods", labelSelector=f"{OWNED}=true,{RUN}={probe_set.run}"
-        )
+        pods += deploy.list_run_pods(cluster, namespace, probe_set.run)
     return {pod["metadata"]["name"]: pod for pod in pods if pod["metadata"]["labels"].get(ROLE) in deploy.PROBE_ROLES}
 
 

@@ -12,7 +12,6 @@ from queue import Empty, SimpleQueue
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import KubeletUnreachable, ProbeError
-from meshproof.kube.labels import OWNED, RUN
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.kubelets import suspect_kubelet
@@ -96,7 +95,7 @@ def _assume_failures(clusters: Clusters, run: str, remaining: Sequence[ProbePod]
     for (region, _), listed in clusters.each(
         namespaces,
         lambda key: key[0],
-        lambda cluster, key: cluster.items(deploy.pods_path(key[1]), labelSelector=f"{OWNED}=true,{RUN}={run}"),
+        lambda cluster, key: deploy.list_run_pods(cluster, key[1], run),
     ):
         if not isinstance(listed, ProbeError):
             resources |= {(region, resource["metadata"]["name"]): resource for resource in listed}

@@ -16,7 +16,7 @@ from typing import NamedTuple, TypeAlias
 from meshproof import NodeRef, ObjectRef, PathRef, RegionRef, not_applicable, not_tested, requirement
 from meshproof.analysis.diagnosis.partition import find_dead_paths
 from meshproof.analysis.routing.expected import list_border_nodes, planned_nodes
-from meshproof.analysis.routing.mesh_fixes import KVSTORE
+from meshproof.analysis.routing.mesh_fixes import KVSTORE, ready_kvstores
 from meshproof.analysis.underlay.nodes import (
     PORTS,
     PRIVATE_CIDRS,
@@ -393,7 +393,7 @@ def _filtered_ports(
     for connection, result in results.items():
         if result is not None and result[0] not in UNFILTERED and result[0] is not ProbeOutcome.INCONCLUSIVE:
             failed[connection.role, connection.label].append((connection.source, (connection.target, result[0])))
-    with_backend = {pod.region for pod in inventory.pods if pod.ready and ("k8s-app", KVSTORE) in pod.labels}
+    with_backend = {pod.region for pod in ready_kvstores(inventory)}
     for (role, port), failures in failed.items():
         required = ((connection.source, connection.target) for connection in results if connection.label == port)
         for sources, targets, outcome in _group_failures(failures, underlay.node_sample, required):

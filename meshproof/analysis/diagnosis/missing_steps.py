@@ -14,7 +14,7 @@ from meshproof.analysis.diagnosis.root_cause import LocatedFinding
 from meshproof.analysis.diagnosis.traced_losses import TracedLoss
 from meshproof.analysis.firewall_rules import ALL_TRAFFIC, BGP, check_rules, tunnel_traffic
 from meshproof.analysis.routing.bgp import is_unanswered
-from meshproof.analysis.routing.mesh_fixes import KVSTORE
+from meshproof.analysis.routing.mesh_fixes import ready_kvstores
 from meshproof.analysis.trace import Hop
 from meshproof.analysis.underlay.nodes import UNFILTERED
 from meshproof.model.advice import Fix, NextCheck
@@ -123,8 +123,8 @@ class RegionTraffic:
         cause = "a firewall drops the port of clustermesh-apiserver: other traffic passes between these regions"
         check = " ".join(check_rules(self.plan, f"TCP {port}", sorted(ends)) for port, ends in by_port.items())
         silent = {target for _, target in closed} - {target for _, target in probes.keys() - closed}
-        servers = (pod for pod in self.inventory.pods if pod.region in silent and ("k8s-app", KVSTORE) in pod.labels)
-        if pods := format_list(f"{pod.region}/{pod.name}" for pod in servers if pod.ready):
+        servers = (pod for pod in ready_kvstores(self.inventory) if pod.region in silent)
+        if pods := format_list(f"{pod.region}/{pod.name}" for pod in servers):
             cause += f". It looks the same if {pods} does not answer"
             check += " Check whether that port answers from within its own cluster."
         return InferredStep(SetupStep.MESH_FIREWALL, _pairs(closed), (_PORTS,), cause, check)

@@ -29,6 +29,11 @@ _CA_AS_VALUES = '{"tls": {"ca": {"cert": "{{index .data "ca.crt"}}", "key": "{{i
 """A Go template that prints the CA's Secret as Helm values. The chart would overwrite a copy of the Secret."""
 
 
+def ready_kvstores(inventory: Inventory) -> list[Pod]:
+    """Return the Ready pods of clustermesh-apiserver in all clusters."""
+    return [pod for pod in inventory.pods if pod.ready and ("k8s-app", KVSTORE) in pod.labels]
+
+
 @dataclass(frozen=True)
 class MeshFixes:
     """Builds fixes for a Cluster Mesh. A fix has no commands if the inventory has no Cilium agent of its cluster."""

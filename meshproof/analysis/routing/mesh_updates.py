@@ -6,9 +6,9 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 
 from meshproof.analysis.firewall_rules import check_rules
-from meshproof.analysis.routing.mesh_fixes import KVSTORE, MeshFixes
+from meshproof.analysis.routing.mesh_fixes import KVSTORE, MeshFixes, ready_kvstores
 from meshproof.model.advice import Advice, Kubectl, NextCheck
-from meshproof.model.facts import DatastoreProbe, Federation, Inventory, Pod, ProbeOutcome
+from meshproof.model.facts import DatastoreProbe, Federation, Inventory, ProbeOutcome
 from meshproof.model.facts.findings import OUTCOME_TEXT
 from meshproof.model.fleet import Fleet
 from meshproof.model.formatting import format_list
@@ -53,10 +53,6 @@ class MeshUpdates:
             (trial.region, name) for trial in trials for name, _ in trial.served_by if name != trial.region
         )
 
-    @cached_property
-    def _ready_kvstores(self) -> list[Pod]:
-        return [pod for pod in self.inventory.pods if pod.ready and ("k8s-app", KVSTORE) in pod.labels]
-
     def explain(self, local: str, remote: str) -> Explanation:
         """Return why the region `local` receives no updates from `remote`."""
         rules: Sequence[Callable[[str, str], Explanation | None]] = (
@@ -69,7 +65,7 @@ class MeshUpdates:
         return next(explanations, None) or replace(self._side_at_fault(local, remote), needs_control=True)
 
     def _kvstore_is_down(self, local: str, remote: str) -> Explanation | None:
-        ready = {pod.region for pod in self._ready_kvstores}
+        ready = {pod.region for pod in ready_kvstores(self.inventory)}
         if not ready or self.inventory.gaps:  # the mesh may use external kvstores
             return None
         for region in (remote, local):  # with KVStoreMesh, the agents read the local one
@@ -120,7 +116,7 @@ class MeshUpdates:
             compare = f"Compare the Helm value `clustermesh.config.clusters` of {local} with the nodes of {remote}."
             advice = NextCheck(compare)
             return Explanation(f"{cause}; no node of {remote} has such an address", advice, SetupStep.MESH_CONNECTIONS)
-        if backends := [f"{pod.name} on {pod.node}" for pod in self._ready_kvstores if pod.region == remote]:
+        if backends := [f"{pod.name} on {pod.node}" for pod in ready_kvstores(self.inventory) if pod.region == remote]:
             cause += f"; Ready: {format_list(backends)}"
         outcomes = {
             reader.name: {probe.outcome for probe in self._failed_probes(reader.name, remote)}
