@@ -78,7 +78,7 @@ class StepError(ProvisionError):
 
 @dataclass
 class StepContext:
-    """A running step's log and deadline.
+    """A running step's log and deadline, which is `timeout` seconds after the monotonic time `started`.
 
     A thread cannot be killed, so the timeout is cooperative: block only in `run`, `wait_for`, or for `remaining()`.
     """

@@ -73,7 +73,10 @@ class CalicoNode:
 
 @dataclass(frozen=True)
 class IpPool:
-    """An IPPool. `disabled` only stops allocation. `ipip_mode` is "Never", "Always" or "CrossSubnet"."""
+    """An IPPool. `disabled` only stops allocation. `ipip_mode` is "Never", "Always" or "CrossSubnet".
+
+    `block_size` is a prefix length.
+    """
 
     name: str
     cidr: IPv4Network

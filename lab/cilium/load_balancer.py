@@ -188,7 +188,7 @@ class LoadBalancer:
         self._changed.set()
 
     async def run(self) -> None:
-        """Sync the rules until cancelled."""
+        """Sync the load-balancing rules with the Services until cancelled."""
         self._remote_endpoints.add_listener(self._changed.set)
         await reconcile(self._load, self._services, self._slices, changed=self._changed)
 

@@ -65,7 +65,7 @@ class RunningLabAdmin:
         return self._entry.topology.plan
 
     def run(self, location: str, argv: Sequence[str], *, text: str | None = None, check: bool = True) -> CommandOutput:
-        """Run a command on a node, in a pod or on a router; see `LabAdmin.run`."""
+        """Run a command on a node, in a pod or on a router; see `LabAdmin.run`. Raises FaultError."""
         try:
             command = self._entry.command(location, argv, network_only=True)
         except ProvisionError as error:

@@ -99,7 +99,7 @@ class Patch:
     patch: dict[str, Any]
 
     def apply(self, admin: LabAdmin) -> dict[str, Any]:
-        """Patch the object and return its previous content."""
+        """Patch the object and return its previous content. Raises FaultError."""
         before = admin.get(self.region, self.path)
         if before is None:
             raise FaultError(f"{self.region}: cannot patch {self.path}: not found")
@@ -147,7 +147,7 @@ class Delete:
     path: str
 
     def apply(self, admin: LabAdmin) -> dict[str, Any]:
-        """Delete the object and return it."""
+        """Delete the object and return it. Raises FaultError."""
         before = admin.get(self.region, self.path)
         if before is None:
             raise FaultError(f"{self.region}: cannot delete {self.path}: not found")

@@ -57,7 +57,7 @@ class Evict:
     selector: str
 
     def apply(self, admin: LabAdmin, region: LabRegion, random: Random) -> str:
-        """Use the Eviction API, as a drain does."""
+        """Use the Eviction API, as a drain does. Raises FaultError."""
         pods = (admin.get(region.name, f"/api/v1/pods?labelSelector={self.selector}") or {})["items"]
         ready = [pod["metadata"] for pod in pods if is_ready(pod) and "deletionTimestamp" not in pod["metadata"]]
         if not ready:

@@ -198,7 +198,7 @@ def check_calico_node(topology: LabTopology, node: LabNode) -> None:
 
 
 def check_sessions(topology: LabTopology, node: LabNode) -> None:
-    """Verify that the node's client-to-reflector and reflector-to-reflector BGP sessions are Established."""
+    """Raise NotReadyError unless the node's BGP sessions with reflectors and their clients are Established."""
     region = topology.region(node.region)
     remote_reflectors = sum(len(other.reflectors) for other in topology.neighbours(region.name))
     expected = len(region.nodes) - 1 + remote_reflectors if node.is_reflector else len(region.reflectors)
@@ -213,7 +213,7 @@ def check_sessions(topology: LabTopology, node: LabNode) -> None:
 
 
 def check_federation(topology: LabTopology, region: LabRegion) -> None:
-    """Verify that the region's most recent Typha log reports every remote cluster as in sync."""
+    """Raise NotReadyError unless the region's most recent Typha log reports every remote cluster as in sync."""
     logs = [log for node in region.nodes for log in (host_tree(node.name) / TYPHA_LOGS).glob("*.log")]
     text = max(logs, key=lambda log: log.stat().st_mtime).read_text() if logs else ""
     for other in topology.regions:
@@ -234,7 +234,7 @@ def check_cilium_node(topology: LabTopology, node: LabNode) -> None:
 
 
 def check_tunnels(topology: LabTopology, node: LabNode) -> None:
-    """Verify that the tunnel map has every other node's pod CIDR, with that node's IP."""
+    """Raise NotReadyError unless the tunnel map has every other node's pod CIDR, with that node's IP."""
     expected = {other.block: other.address for other in topology.nodes if other is not node}
     try:
         tunnels = {entry.prefix: entry.endpoint for entry in tunnel_map(node.netns)}
@@ -246,7 +246,7 @@ def check_tunnels(topology: LabTopology, node: LabNode) -> None:
 
 
 def check_remote_clusters(topology: LabTopology, node: LabNode) -> None:
-    """Verify that the agent reports every remote cluster as ready and fully synced."""
+    """Raise NotReadyError unless the agent reports every remote cluster as ready and fully synced."""
     status = _query_json(node, "status")
     clusters = {cluster["name"]: cluster for cluster in status.get("cluster-mesh", {}).get("clusters", ())}
     for region in topology.regions:
@@ -258,7 +258,7 @@ def check_remote_clusters(topology: LabTopology, node: LabNode) -> None:
 
 
 def check_policy(topology: LabTopology, node: LabNode) -> None:
-    """Verify that the agent enforces ingress and egress policy on the node's database pods."""
+    """Raise NotReadyError unless the agent enforces ingress and egress policy on the node's database pods."""
     intent = topology.plan.policy
     if intent is None:
         return

@@ -201,7 +201,7 @@ class Bench:
         self.verdict_changes |= changed_verdicts(verdicts[0], verdicts[-1])
 
     def mesh(self, nodes: int) -> Measurements:
-        """Time whole runs on a large, distant mesh. All samples share it."""
+        """Time whole runs on a large, distant mesh. All samples share it. Raises BenchError."""
         trees, verdicts = list(self._trees()), []
         with bench_mesh.large_mesh(nodes) as mesh:
             for checkout, samples in trees * self.runs:
@@ -256,7 +256,10 @@ class Bench:
             yield samples, {"events_repeated_probes": run.counts["repeated"], "events_exit": run.report["run"]["exit"]}
 
     def scale(self) -> Measurements:
-        """Write a synthetic recording of a large mesh and replay it in one process. The replay must pass."""
+        """Write a synthetic recording of a large mesh and replay it in one process. The replay must pass.
+
+        Raises BenchError.
+        """
         for cni, profile in SCALE_PROFILES.items():
             areas = (*NETWORK_AREAS, "NET-POL") if profile == AWS_CALICO else NETWORK_AREAS
             with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as scratch:
@@ -306,7 +309,10 @@ class Bench:
         yield self.after, {"tenants_30000_mb": _gather_among_tenants(CURRENT, pods=30_000)["tenants_mb"]}
 
     def policy(self) -> Measurements:
-        """Replay the policy checks with and without other teams' workloads. The verdicts must be the same."""
+        """Replay the policy checks with and without other teams' workloads. The verdicts must be the same.
+
+        Raises BenchError.
+        """
         for checkout, samples in self._trees():
             _replay_policy_checks(checkout, pods=0)  # caches the bytecode
             alone, expected = _replay_policy_checks(checkout, pods=0)
@@ -322,7 +328,7 @@ class Bench:
             yield samples, json.loads(checkout.run(checkout.python, "-c", script).output.splitlines()[-1])
 
     def scan(self) -> Measurements:
-        """Scan all ports of a network namespace with the agent and with nmap, in turns."""
+        """Scan all ports of a network namespace with the agent and with nmap, in turns. Raises BenchError."""
         if not shutil.which("nmap"):
             raise BenchError("nmap is not installed; on Debian, as root: apt-get install nmap")
         unshare = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child")

@@ -119,7 +119,7 @@ class Checkout:
         return Path(json.loads(status.output)["environment"])
 
     def run_suites(self, environment: Path, requirements: Sequence[str] = (), *, under: Sequence[str] = ()) -> SuiteRun:
-        """Run the non-disruptive checks, as the argument of the command `under` if there is one."""
+        """Run the non-disruptive checks, as the argument of the command `under` if there is one. Raises BenchError."""
         with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as scratch:
             plugin = Path(shutil.copy(CURRENT.root / COUNTER, scratch))
             timing = self.run(

@@ -166,7 +166,7 @@ class Informer:
             return self._objects.get(key) if self.is_current else None
 
     def changes(self, since: float) -> list[Change]:
-        """Return the changes that were seen after a time."""
+        """Return the changes that were seen after a monotonic time (s)."""
         with self._lock:
             return list(takewhile(lambda change: change.at >= since, reversed(self._changes)))[::-1]
 

@@ -115,7 +115,10 @@ def check(operation: DaemonRequest, deadline: float) -> DaemonState:
 
 
 def start_daemon(daemon_class: type[Daemon], operation: DaemonSpec, deadline: float) -> Any:
-    """Start a daemon unless one of that name is running; return its state and whether it was `started`."""
+    """Start a daemon unless one of that name is running; return its state and whether it was `started`.
+
+    Raises OSError or RuntimeError.
+    """
     try:
         return dict(query_daemon(operation["name"], b"counters", deadline), started=False)
     except OSError:

@@ -73,7 +73,7 @@ def record_value(data: bytes, offset: int, record_type: int) -> str:
 
 
 def read_name(data: bytes, offset: int) -> tuple[str, int]:
-    """Decompress a name; return it without the trailing dot, and the offset after it."""
+    """Decompress a name; return it without the trailing dot, and the offset after it. Raises IndexError."""
     labels: list[str] = []
     next_offset = 0
     for _ in range(128):

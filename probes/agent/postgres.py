@@ -109,7 +109,7 @@ def new_nonce() -> str:
 
 
 def scram_response(nonce: str, challenge: str, password: str) -> bytes:
-    """Build the client-final-message (RFC 5802, RFC 7677), without channel binding."""
+    """Build the client-final-message (RFC 5802, RFC 7677), without channel binding. Raises OSError."""
     import base64
     import hashlib
     import hmac

@@ -115,7 +115,7 @@ class DatabaseAdapter(Protocol):
         """
 
     def read_status(self, *, with_placement: bool = True) -> DatabaseFacts:
-        """Like `observe`, but write nothing, and do not wait for replicas that move.
+        """Collect the database facts that need no write, without waiting for replicas that move.
 
         The placement may be left out, since listing it can take minutes.
         """

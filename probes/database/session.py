@@ -186,7 +186,7 @@ class SqlSession:
         return self._execute(text, values, within)[1]
 
     def records(self, text: str, *, within: timedelta) -> list[dict[str, Any]]:
-        """Like `query`, but key each row by column name, because columns differ between releases."""
+        """Run a statement as `query` does, and key each row by column name: columns differ between releases."""
         names, rows = self._execute(text, (), within)
         return [dict(zip(names, row, strict=True)) for row in rows]
 
@@ -216,7 +216,10 @@ class SqlSession:
         return names, rows
 
     def discard(self, text: str, *, within: timedelta) -> OperationResponse:
-        """Run a query and drop each row undecoded. Keep only the SQLSTATE of an error, whose text may hold data."""
+        """Run a query and drop each row undecoded. Keep only the SQLSTATE of an error, whose text may hold data.
+
+        Raises psycopg.DataError.
+        """
         connection, code, size = self._connection, "", 0
         connection.deadline = time.monotonic() + within.total_seconds()
         self.notices.clear()

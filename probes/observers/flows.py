@@ -133,7 +133,7 @@ class FlowProber:
         return pod
 
     def probe(self, settle: timedelta, cleanup: ExitStack) -> Flows:
-        """Like `run`, but the test pods remain until `cleanup` is closed."""
+        """Send all probes as `run` does, but keep the test pods until `cleanup` is closed."""
         senders = list(self._senders(cleanup))
         found = self._clusters.each(senders, lambda pair: self._node(pair[1].source)[0], self._find_targets)
         targets = [target.participant for _, result in found if isinstance(result, list) for target in result]

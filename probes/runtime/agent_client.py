@@ -157,7 +157,7 @@ def run_operation(
 def run_without_control(
     cluster: CommandExecutor, pod: ProbePod, operation: Operation[Result], *, within: timedelta | None = None
 ) -> Result:
-    """Like `run_operation`, for an operation that needs no positive control, or that starts the pod's listeners."""
+    """Return the result of an operation that needs no positive control, or starts the listeners. Raises ProbeError."""
     return cast(
         Result, _checked(pod, run_agent(cluster, pod.namespace, pod.name, [operation], within=within, enter=pod.enters))
     )

@@ -186,13 +186,13 @@ class Clusters:
     def each_agent(
         self, pods: Iterable[ProbePod], task: Callable[[Cluster, ProbePod], R]
     ) -> list[tuple[ProbePod, R | ProbeError]]:
-        """Like `each`, for a task that only uses the pod's agent and loads no shared server."""
+        """Run a task for each pod, as `each` does. It must only use the pod's agent, and load no shared server."""
         return self.each(pods, lambda pod: pod.region, task, limit=MAX_ACTIVE_AGENTS)
 
     def each_client(
         self, pods: Iterable[ProbePod], task: Callable[[Cluster, ProbePod], R]
     ) -> list[tuple[ProbePod, R | ProbeError]]:
-        """Like `each_agent`, for a task that loads shared servers. The tasks start at `CLIENTS_PER_SECOND`."""
+        """Run a task that loads shared servers for each pod, as `each` does. They start at `CLIENTS_PER_SECOND`."""
         turns = {region: TokenBucket(CLIENTS_PER_SECOND, burst=MAX_CONCURRENT_EXECS) for region in self.regions}
 
         def in_turn(cluster: Cluster, pod: ProbePod) -> R:
@@ -206,7 +206,7 @@ class Clusters:
         return self.each(self.regions, lambda region: region, lambda cluster, _region: task(cluster))
 
     def each_reachable(self, task: Callable[[Cluster], R]) -> list[tuple[str, R | ProbeError]]:
-        """Like `each_region`, for setup and cleanup: an `unreachable` cluster has no result, rather than an error."""
+        """Run a task once per cluster, for setup or cleanup. An `unreachable` one has no result, not an error."""
         return [(region, result) for region, result in self.each_region(task) if region in self.reachable_regions]
 
     def observe_regions(

@@ -184,7 +184,7 @@ def wait_ready(
     within: timedelta = POD_READY_TIMEOUT,
     on_started: StartHandler = lambda _pod: None,
 ) -> ProbeSet:
-    """Like `start_pods`. A set that is already ready is returned unchanged.
+    """Start a set's probe pods as `start_pods` does, and return the set. If all are ready, none is started.
 
     Raises:
         ProbeError: no pod became ready in time, and the state of the nodes does not account for that.
@@ -521,7 +521,7 @@ class PodBatch:
             return poll(create, until=lambda _: True, within=SERVICE_ACCOUNT_TIMEOUT, wait=0.2, transient=transient)
 
     def create_test_pod(self, cluster: Cluster, manifest: KubeObject) -> KubeObject:
-        """Like `create`, but raise PodGone if the pod's node is being drained.
+        """Create a Pod as `create` does, but raise PodGone if its node is being drained.
 
         A pod with a `nodeName` ignores a cordon, and `kubectl drain` lists the pods only once, right after its cordon.
         So the node is read again after the creation: if it is still not cordoned, any drain will list the pod.

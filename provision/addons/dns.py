@@ -27,7 +27,7 @@ _BEGIN, _END = "# BEGIN meshproof\n", "# END meshproof\n"
 
 
 def install(cluster: AddonCluster) -> None:
-    """Add the stub zones, and run at least two CoreDNS pods on different nodes (NET-DNS-014)."""
+    """Add the stub zones, and run at least two CoreDNS pods on different nodes (NET-DNS-014). Raises ProvisionError."""
     config = cluster.get("configmap", "coredns", "-n", NAMESPACE)
     deployment = cluster.get("deployment", "coredns", "-n", NAMESPACE)
     if not config or not deployment:

@@ -199,7 +199,7 @@ class Ec2:
         self.step.wait_for(what, lambda: set(self.states(instances).values()) <= set(states), interval=5)
 
     def start(self, instances: list[str]) -> None:
-        """Wait until the instances run, starting those that are stopped."""
+        """Wait until the instances run, starting those that are stopped. Raises ProvisionError."""
 
         def running() -> bool:
             states = self.states(instances)

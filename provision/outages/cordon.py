@@ -45,7 +45,10 @@ class UncordonNode:
 
 
 def plan_cordon(handle: ClusterHandle, node: str) -> OutageSteps:
-    """Plan to cordon a node, unless it is cordoned already. The rollback needs the same permission as the cordon."""
+    """Plan to cordon a node, unless it is cordoned already. The rollback needs the same permission as the cordon.
+
+    Raises OutageError.
+    """
     token = token_hex(4)
 
     def inject() -> tuple[()]:

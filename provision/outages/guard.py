@@ -156,7 +156,7 @@ class Guard:
     def applied(
         self, description: str, plan: Callable[[], OutageSteps], *, ttl: timedelta, precondition: Callable[[], None]
     ) -> Iterator[None]:
-        """Call `begin` before the block, and `heal` after it."""
+        """Inject a fault before the block, as `begin` does, and roll it back afterwards."""
         self.begin(description, plan, ttl=ttl, precondition=precondition)
         try:
             yield

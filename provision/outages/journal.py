@@ -177,7 +177,7 @@ class Journal:
         return (f"{entry.outage}: over", *healed) if is_over else tuple(healed)
 
     def read_inactive(self) -> JournalEntry | None:
-        """Like `read`, but raise `OutageError` if another live process owns the outage."""
+        """Return the entry, if any. Raises `OutageError` if it is unreadable, or another live process owns it."""
         entry = self.read()
         if entry and entry.has_other_live_owner:
             raise OutageError(
@@ -199,7 +199,7 @@ class Journal:
         return True
 
     def heal_abandoned(self, region: str = "") -> tuple[str, ...]:
-        """Like `heal`, unless another live process owns the outage."""
+        """Apply the rollbacks as `heal` does, unless another live process owns the outage."""
         entry = self.read()
         return () if entry is None or entry.has_other_live_owner else self.heal(region)
 

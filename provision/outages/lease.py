@@ -77,7 +77,7 @@ class DisruptionLease:
 
     @contextmanager
     def taken_over(self, leases: Iterable[tuple[ClusterHandle, KubeObject]]) -> Iterator[None]:
-        """Like `held`, given each cluster's result of `wait_for_expiry`. A Lease that has changed since is refused."""
+        """Hold the Leases that `wait_for_expiry` returned during the block. One that has changed since is refused."""
         with ExitStack() as stack:
             for handle, expired in leases:
                 stack.callback(self._release, handle)  # first, because the response may be lost
@@ -223,7 +223,7 @@ def deletion_command(handle: ClusterHandle) -> str:
 
 
 def wait_for_expiry(handle: ClusterHandle, within: timedelta = timedelta(0)) -> KubeObject:
-    """Like `read_lease`, but wait until the Lease has expired. Raises LeaseHeldError as soon as it is renewed."""
+    """Return a cluster's Lease, or {}, once it has expired. Raises LeaseHeldError as soon as it is renewed."""
     first = read_lease(handle, within)
     if not _holder_of(first):
         return first

@@ -169,7 +169,7 @@ def delete_pods(handle: ClusterHandle, pods: Sequence[KubeObject], *, grace: int
 
 
 def delete_targets(targets: TargetPods, *, grace: int | None = None) -> None:
-    """Call `delete_pods` for the targets."""
+    """Delete the target pods with a grace period of `grace` seconds, by default their own. Raises `OutageError`."""
     delete_pods(targets.handle, targets.pods, grace=grace)
 
 

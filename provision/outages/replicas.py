@@ -312,7 +312,7 @@ def scale_down(workload: RestoreReplicas) -> None:
 
 
 def scale_to_zero(workload: RestoreReplicas) -> None:
-    """Call `scale_down`, and wait until the workload's pods have stopped. Raises OutageError."""
+    """Scale a journaled workload to zero, and wait until its pods have stopped. Raises OutageError."""
     scale_down(workload)
     _wait(workload, "deleted", lambda pods: all(map(has_stopped, pods)), SCALE_DOWN_TIMEOUT)
 

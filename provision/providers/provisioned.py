@@ -34,7 +34,10 @@ class ProvisioningProvider(AttachProvider):
         progress: Progress,
         needs: frozenset[Capability] = frozenset(),
     ) -> Fleet:
-        """Provision or resume, and attach. No stage runs on a complete environment: it would hide drift."""
+        """Provision or resume, and attach. No stage runs on a complete environment: it would hide drift.
+
+        Raises ProvisionError.
+        """
         pipeline = _pipeline(environment, progress)
         with ExitStack() as stack:
             stack.enter_context(pipeline.state.locked())

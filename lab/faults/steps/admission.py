@@ -43,7 +43,7 @@ def fail_webhook(region: LabRegion, name: str) -> tuple[Step, ...]:
 
 
 def hang_webhook(region: LabRegion, name: str) -> tuple[Step, ...]:
-    """Like `fail_webhook`, but each request takes the webhook's default timeout of 10 s."""
+    """Return steps after which a webhook for pods fails each request after its default timeout of 10 s."""
     silence = NftFilter(node_location(region.nodes[0]), chain("input", f"tcp dport {_WEBHOOK_PORT} drop"))
     return (silence, *fail_webhook(region, name))
 

@@ -109,7 +109,7 @@ class EditBirdConfig:
     loaded: bool = True
 
     def apply(self, admin: LabAdmin) -> str:
-        """Edit the file and return its previous content."""
+        """Edit the file and return its previous content. Raises FaultError."""
         before = admin.run(node_location(self.node), in_node(self.node, "cat", BIRD_CONFIG)).out
         text = before
         for old, new in self.replace:

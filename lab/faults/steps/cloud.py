@@ -24,7 +24,7 @@ class EditRouterChain:
     change: ChainEdit
 
     def apply(self, admin: LabAdmin) -> str:
-        """Edit the chain and return its previous listing."""
+        """Edit the chain and return its previous listing. Raises FaultError."""
         listing = ["nft", "-n", "list", "chain", self.family, TABLE, self.chain]
         before = admin.run(router_location(self.region), listing).out
         if (after := self.change(before)) == before:

@@ -164,7 +164,10 @@ def issue_certificate(
     days: int = 365,
     usages: Sequence[x509.ObjectIdentifier] = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH),
 ) -> IssuedCertificate:
-    """Issue a certificate from the database CA with `names` and 127.0.0.1 as SANs, expiring in `days` days."""
+    """Issue a certificate from the database CA with `names` and 127.0.0.1 as SANs, expiring in `days` days.
+
+    Raises FaultError.
+    """
     directory = admin.pki / "database"
     ca = x509.load_pem_x509_certificate((directory / "ca.pem").read_bytes())
     ca_key = serialization.load_pem_private_key((directory / "ca-key.pem").read_bytes(), password=None)
@@ -224,7 +227,7 @@ class ReconfigureMember:
     wipe_data: bool = False
 
     def apply(self, admin: LabAdmin) -> dict[str, Any]:
-        """Edit the ConfigMap, recreate the pod, and return the previous ConfigMap."""
+        """Edit the ConfigMap, recreate the pod, and return the previous ConfigMap. Raises FaultError."""
         before = admin.get(self.region, self._path(admin))
         if before is None:
             raise FaultError(f"{self.region}: the database has no ConfigMap")
@@ -298,7 +301,7 @@ class FilterStandby:
     matches: tuple[str, ...]
 
     def apply(self, admin: LabAdmin) -> str:
-        """Load the filter and return its location."""
+        """Load the filter and return its location. Raises FaultError."""
         standbys = standby_regions(admin)
         region = next((region.name for region in reversed(admin.plan.regions) if region.name in standbys), None)
         if region is None:

@@ -82,7 +82,7 @@ class EditObject:
     change: Callable[[dict[str, Any]], dict[str, Any]]
 
     def apply(self, admin: LabAdmin) -> dict[str, Any]:
-        """Patch the object and return its previous content."""
+        """Patch the object and return its previous content. Raises FaultError."""
         before = admin.get(self.region, self.path)
         if before is None:
             raise FaultError(f"{self.region}: cannot edit {self.path}: not found")

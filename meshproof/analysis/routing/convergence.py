@@ -18,7 +18,7 @@ from meshproof.model.verdict import Finding, Verdict, conclude
 
 @dataclass(frozen=True)
 class ExpectedChange:
-    """An addition or removal on which all observers must converge, or an invariant.
+    """An addition or removal on which all observers must converge, or an invariant. Times are monotonic seconds.
 
     Attributes:
         subject: the affected object; matches `Sample.subject`.
@@ -47,7 +47,7 @@ class ExpectedChange:
 
 @dataclass(frozen=True)
 class Sample:
-    """The result of polling one observer for a subject.
+    """The result of polling one observer for a subject. Times are monotonic seconds.
 
     Attributes:
         started: the time of the request.

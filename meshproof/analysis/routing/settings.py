@@ -126,7 +126,7 @@ class RouteSettings:
         return {node for nodes in self._rib_nodes[prefix] for node in nodes}
 
     def withholding(self, nodes: Collection[NodeKey], prefix: IPv4Network, origin: str) -> Setting | None:
-        """Return a setting that keeps a prefix of the region `origin` from nodes of one other region.
+        """Return the BGP filter or IP pool setting that keeps a prefix of `origin` from nodes of one other region.
 
         None unless a setting rejects it on every Established session over which it could come closer to them.
         """

@@ -45,7 +45,7 @@ class AccessType(str, Enum):
 
 @dataclass(frozen=True)
 class Availability:
-    """The availability of reads or writes in one region.
+    """The availability of reads or writes in one region. Times are monotonic seconds.
 
     Attributes:
         baseline_acks: the number of acknowledgements in steady state.
@@ -130,7 +130,7 @@ def longest_downtime(outage: Outage, operations: Sequence[Operation], since: flo
 def client_interruptions(
     outage: Outage, operations: Sequence[Operation], since: float, until: float
 ) -> list[Interruption]:
-    """Find one client's interruptions in an outage."""
+    """Find one client's interruptions in an outage. Times are monotonic seconds."""
     baseline = (outage.at(Milestone.STEADY) or outage.origin, outage.at(Milestone.INJECTING) or outage.origin)
     found = interruptions_of(operations, baseline=baseline, since=since, until=until)
     return [interruption for interruption in found if _blocked(operations, interruption)]  # and not merely idle
@@ -139,7 +139,10 @@ def client_interruptions(
 def interruptions_of(
     operations: Sequence[Operation], *, baseline: tuple[float, float], since: float, until: float
 ) -> list[Interruption]:
-    """Find the interruptions of operations that are sorted by completion. Their pace in `baseline` defines a stall."""
+    """Find the interruptions of operations that are sorted by completion. Their pace in `baseline` defines a stall.
+
+    Times are monotonic seconds.
+    """
     # A refusal is no effect of the fault, and must not turn the service between two of them into downtime.
     responses = [op.completed for op in operations if not is_error(op) or refusal_of(op)]
     errors = [op.completed for op in operations if is_error(op) and not refusal_of(op)]

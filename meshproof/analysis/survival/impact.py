@@ -105,7 +105,10 @@ class UserDataFindings:
 def unavailable_ranges(
     samples: Iterable[RangeSample], regions: Collection[str], since: float, until: float
 ) -> list[tuple[float, int]]:
-    """Return (time, the sum of every node's latest count) for the samples from these regions in an interval."""
+    """Return (time, the sum of every node's latest count) for the samples from these regions in an interval.
+
+    Times are monotonic seconds.
+    """
     latest: dict[str, int] = {}
     totals: dict[float, int] = {}
     for sample in sorted(samples, key=lambda sample: sample.at):

@@ -39,7 +39,7 @@ class Interruption:
 def find_interruptions(
     responses: Sequence[float], errors: Sequence[float], *, since: float, until: float, stall: float
 ) -> list[Interruption]:
-    """Return the interruptions in a window, in order.
+    """Return the interruptions in a window, in order. Times are monotonic seconds.
 
     Args:
         responses: the sorted times at which the database served an operation.

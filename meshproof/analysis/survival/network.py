@@ -33,7 +33,7 @@ class SignalState(str, Enum):
 
 @dataclass(frozen=True)
 class NetworkSample:
-    """One sample of a signal from `region` to `remote`, which may be the same region."""
+    """One sample of a signal from `region` to `remote`, which may be the same region. Times are monotonic seconds."""
 
     at: float
     fact: NetworkSignal

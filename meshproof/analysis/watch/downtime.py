@@ -33,7 +33,7 @@ class Service(str, Enum):
 
 
 class Attempt(NamedTuple):
-    """An operation or a probe, and the time of its result."""
+    """An operation or a probe, and the time of its result. Times are monotonic seconds."""
 
     at: float
     ok: bool

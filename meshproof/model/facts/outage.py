@@ -42,7 +42,7 @@ class Milestone(str, Enum):
 
 @dataclass(frozen=True)
 class OutageEvent:
-    """The time at which a milestone was reached."""
+    """The time at which a milestone was reached. `at` is in monotonic seconds."""
 
     milestone: Milestone
     at: float
@@ -59,7 +59,7 @@ class HeldState(str, Enum):
 
 @dataclass(frozen=True)
 class PathSample:
-    """The result of a TCP connect probe from one region to another.
+    """The result of a TCP connect probe from one region to another. `at` is in monotonic seconds.
 
     Attributes:
         delayed: (from, until) if the sample was held up by the agent's scheduling, or on its way to the runner. The
@@ -77,7 +77,10 @@ class PathSample:
 
 @dataclass(frozen=True)
 class RouteSample:
-    """The number of routes (Calico) or tunnel map entries (Cilium) that a region has for a remote region."""
+    """The number of routes (Calico) or tunnel map entries (Cilium) that a region has for a remote region.
+
+    `at` is in monotonic seconds.
+    """
 
     at: float
     region: str
@@ -88,6 +91,8 @@ class RouteSample:
 @dataclass(frozen=True)
 class DnsSample:
     """The response of cluster DNS in `region` to a query for the database's Service in `remote`.
+
+    `at` is in monotonic seconds.
 
     Attributes:
         code: the RCODE, such as "NXDOMAIN"; "" without a response.
@@ -105,6 +110,8 @@ class DnsSample:
 class ReadinessSample:
     """The readiness that a database pod reports on its HTTP port, probed from its own region.
 
+    `at` is in monotonic seconds.
+
     Attributes:
         ready: None if the pod did not respond.
         role: a `NodeRole` value; "" if not reported.
@@ -119,7 +126,10 @@ class ReadinessSample:
 
 @dataclass(frozen=True)
 class RangeSample:
-    """The gauges of a CockroachDB node, read from `region`. See `ReplicationCount`; None is unknown."""
+    """The gauges of a CockroachDB node, read from `region`. See `ReplicationCount`; None is unknown.
+
+    `at` is in monotonic seconds.
+    """
 
     at: float
     region: str
@@ -154,7 +164,7 @@ class PodState:
 
 @dataclass(frozen=True)
 class PodSample:
-    """The database pods that a region's API server lists."""
+    """The database pods that a region's API server lists. `at` is in monotonic seconds."""
 
     at: float
     region: str

@@ -254,7 +254,10 @@ class Conntrack(FactFamily):
 
 @dataclass(frozen=True)
 class PayloadAttempt:
-    """One connection to a database port; see `meshproof.probes.agent.payloads.exchange_payload`."""
+    """One connection to a database port; see `meshproof.probes.agent.payloads.exchange_payload`.
+
+    `acked`, `received`, `mss`, the MTUs and `lost_size` are in bytes; `sent` and `lost` count small packets.
+    """
 
     outcome: str
     sent: int = 0

@@ -99,7 +99,7 @@ class HistoryRecorder:
             return list(self._pending.values())
 
     def completed_since(self, since: float) -> list[Operation]:
-        """Return the operations that completed since that time, the latest first."""
+        """Return the operations that completed since a monotonic time (s), the latest first."""
         with self._lock:
             return list(takewhile(lambda operation: operation.completed >= since, reversed(self._operations)))
 

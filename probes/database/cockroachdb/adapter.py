@@ -707,7 +707,7 @@ class CockroachDB:
         return counts, gaps
 
     def _all_gauges(self, query: QueryFunction) -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
-        """Like `_counts`, with the gauge of the connections, which SQL has in another table."""
+        """Read the range counts with the gauge of the connections, which SQL has in another table."""
         counts, gaps = self._counts(query)
         if any(count.broken_links is None for count in counts):
             with ignore_errors("reading the failing connections again", DatabaseError):

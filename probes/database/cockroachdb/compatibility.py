@@ -83,7 +83,10 @@ def try_queries(query: QueryFunction, cluster: QueryFunction) -> Iterator[Attemp
 
 
 def try_ranges(query: QueryFunction, cluster: QueryFunction, database: str) -> Iterator[Attempt]:
-    """List the ranges of the cluster, of one table and of `database`. DETAILS is too costly for the user's data."""
+    """List the ranges of the cluster, of one table and of `database`. DETAILS is too costly for the user's data.
+
+    Raises DatabaseError.
+    """
     listed: ranges.Ranges = {}
 
     def read_all(recorded: QueryFunction) -> None:

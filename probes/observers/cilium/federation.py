@@ -305,7 +305,7 @@ def known_node(region: str, node: str, listed: ListedNode) -> KnownNode:
 def count_identities(
     plan: Plan, region: str, node: str, identities: Iterable[ListedIdentity], bits: int
 ) -> Iterable[IdentityCount]:
-    """Count an agent's identities per cluster, without reserved and node-local ones. For `bits`, see IDENTITY_BITS."""
+    """Count an agent's identities per cluster, except reserved and node-local ones. `bits` lie below the cluster id."""
     ids = {mesh_name(planned): int(planned.cluster_id) for planned in plan.regions if planned.cluster_id}
     owners = [(entry.cluster, entry.number >> bits) for entry in identities if entry.cluster is not None]
     out_of_range = Counter(cluster for cluster, number in owners if cluster in ids and number != ids[cluster])

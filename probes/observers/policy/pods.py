@@ -129,7 +129,7 @@ def ports_to_probe(policy: PolicyPlan) -> tuple[int, ...]:
 
 
 def unprivileged_ports(policy: PolicyPlan) -> tuple[int, ...]:
-    """Return those `ports_to_probe` that can be bound in a pod other than a test pod."""
+    """Return the ports to probe that need no privilege, and so can be bound in a pod other than a test pod."""
     return tuple(port for port in ports_to_probe(policy) if port >= FIRST_UNPRIVILEGED)
 
 

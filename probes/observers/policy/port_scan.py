@@ -113,7 +113,7 @@ def begin_scans(clusters: Clusters, matrix: FlowMatrix, pairs: Iterable[tuple[in
 
 
 def kept_scans(batch: ScanBatch) -> list[PortScan]:
-    """Return the earlier scans that stand, with the present indexes of their endpoints."""
+    """Return the earlier port scans that the batch keeps, with the present indexes of their endpoints."""
     return [replace(sweep, source=a, target=b) for (a, b), sweeps in batch.kept.items() for sweep in sweeps]
 
 

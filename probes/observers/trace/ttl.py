@@ -319,7 +319,7 @@ def _send_first_pass(cluster: Cluster, sender: _Sender) -> _Results:
 
 
 def _await_next_error(first_pass: _Results) -> None:
-    """Wait until a node that has answered the first pass may send six errors again.
+    """Wait until the ICMP rate limit lets a node that has answered the first pass send six errors again.
 
     That makes seven in all, which is the fewest that can place the loss of every second packet.
     """

@@ -44,7 +44,7 @@ def check_region(ec2: Ec2, plan: Plan, settings: AwsSettings) -> None:
 
 
 def choose_zone(ec2: Ec2, settings: AwsSettings) -> str:
-    """Return the configured availability zone, or the first that offers the instance type."""
+    """Return the configured availability zone, or the first that offers the instance type. Raises ProvisionError."""
     offerings = ec2.describe(
         "instance_type_offerings", {"instance-type": settings.machine_type}, LocationType="availability-zone"
     )
@@ -61,7 +61,7 @@ def choose_zone(ec2: Ec2, settings: AwsSettings) -> str:
 
 
 def choose_image(ec2: Ec2, settings: AwsSettings) -> Json:
-    """Return the configured AMI, or Canonical's newest Ubuntu 24.04."""
+    """Return the configured AMI, or Canonical's newest Ubuntu 24.04. Raises ProvisionError."""
     if wanted := settings.images.get(ec2.region):
         images = ec2.describe("images", {"image-id": wanted})
     else:

@@ -104,7 +104,10 @@ def scan(ec2: Ec2, run_id: str = "") -> Iterator[ManagedResource]:
 
 
 def ensure(ec2: Ec2, run: ProvisioningRun, kind: ResourceKind, name: str, **parameters: Any) -> Json:
-    """Describe the run's resource with this Name tag, creating it from `parameters` if there is none."""
+    """Describe the run's resource with this Name tag, creating it from `parameters` if there is none.
+
+    Raises ProvisionError.
+    """
 
     def existing() -> Json | None:
         matches = [resource for resource in find(ec2, kind, run.id) if tags_of(resource).get("Name") == name]

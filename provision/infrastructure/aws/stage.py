@@ -60,7 +60,7 @@ class AwsInfrastructure:
         return {kind.name: count for kind, count in counts.items()}
 
     def resources(self) -> list[ManagedResource]:
-        """List the tagged resources in the planned regions."""
+        """List the tagged resources in the planned regions. Raises PartialListError."""
         listed: dict[str, list[ManagedResource]] = {}
 
         def scan(ec2: Ec2) -> None:

@@ -85,7 +85,10 @@ class AzureInfrastructure:
         }
 
     def down(self, run_id: str) -> None:
-        """Delete the run's group; or only its billed resources, if it holds foreign ones or cannot be deleted."""
+        """Delete the run's group; or only its billed resources, if it holds foreign ones or cannot be deleted.
+
+        Raises CompoundError if the group is left.
+        """
         try:
             self.runner.run([self._step("delete resource group", partial(_delete, run_id))])
         except ProvisionError as error:

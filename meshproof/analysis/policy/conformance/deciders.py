@@ -8,7 +8,7 @@ from meshproof.model.verdict import Setting
 
 
 def policy_of(snapshot: PolicySnapshot, cluster: str, rule: str) -> Policy | None:
-    """Return the policy that has a rule; None for the name of a default, such as "default-deny"."""
+    """Return the cluster's policy that contains the named rule; None for a default, such as "default-deny"."""
     policies = (policy for policy in snapshot.policies if policy.cluster == cluster)
     return next((policy for policy in policies if rule.startswith(f"{policy.path}/")), None)
 
@@ -66,7 +66,7 @@ def allowing_rule(snapshot: PolicySnapshot, cluster: str, rule: str) -> Setting 
 
 
 def passing_rule(snapshot: PolicySnapshot, cluster: str, rule: str) -> Setting | None:
-    """Return the setting for a Pass in Calico's default tier. In an earlier tier, a Pass is usual."""
+    """Return a Calico Pass rule as the cause of a flow, if it is in the default tier. In earlier tiers, it is usual."""
     policy = policy_of(snapshot, cluster, rule)
     if policy is None or policy.specs[0].get("tier", "default") != "default":
         return None

@@ -80,7 +80,7 @@ class Resets:
 
 @cached_on_facts
 def resets_of(enforcement: Enforcement) -> Resets:
-    """Return one `Resets` for all checks of the same facts."""
+    """Return the analysis of the probes' TCP resets. All checks of the same facts share it."""
     return Resets(enforcement)
 
 

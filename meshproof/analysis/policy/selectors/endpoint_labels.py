@@ -18,7 +18,7 @@ _INHERITED = (NAMESPACE_PREFIX, ACCOUNT_PREFIX)
 
 
 def is_selectable(endpoint: Endpoint) -> bool:
-    """Return whether this is a workload endpoint. Policy treats a hostNetwork pod as its node."""
+    """Return whether an endpoint is a workload endpoint. Policy treats a hostNetwork pod as its node."""
     return endpoint.kind is EndpointKind.POD
 
 
