@@ -51,7 +51,7 @@ from meshproof.probes.runtime.workloads import (
     client_namespace,
     client_role,
     flow_sources,
-    look_alike_namespace,
+    namespace_of_test_pod,
     nodes_to_enter,
 )
 
@@ -184,7 +184,7 @@ def wait_ready(
     within: timedelta = POD_READY_TIMEOUT,
     on_started: StartHandler = lambda _pod: None,
 ) -> ProbeSet:
-    """Like `start_pods`. A set that is already ready is returned unchanged.
+    """Start a set's probe pods as `start_pods` does, and return the set. If all are ready, none is started.
 
     Raises:
         ProbeError: no pod became ready in time, and the state of the nodes does not account for that.
@@ -279,12 +279,11 @@ def remove(clusters: Clusters, probe_set: ProbeSet, *, keep_namespace: bool = Fa
     Raises:
         ProbeError: a deletion failed. The remaining pods exit when they expire.
     """
-    selector = f"{OWNED}=true,{RUN}={probe_set.run}"
 
     def clear(cluster: Cluster) -> None:
         # List by label: a create request whose response was lost may still have succeeded.
         for namespace in namespaces(clusters.fleet, cluster.region):
-            pods = cluster.items(pods_path(namespace), labelSelector=selector)
+            pods = list_run_pods(cluster, namespace, probe_set.run)
             map_concurrently(partial(_delete_pod, cluster, namespace), pods, limit=IDLE_CONNECTIONS)
             delete_owner(cluster, namespace, probe_set.run)
         if not keep_namespace:
@@ -326,7 +325,7 @@ def delete_expired(clusters: Clusters) -> tuple[str, ...]:
 
 def namespaces(fleet: Fleet, region: str) -> tuple[str, ...]:
     """Return the namespaces of a region's probe pods, client pods and test pods."""
-    own = sorted(look_alike_namespace(fleet, role) for role in (None, *flow_sources(fleet.plan, region)))
+    own = sorted(namespace_of_test_pod(fleet, role) for role in (None, *flow_sources(fleet.plan, region)))
     return tuple(dict.fromkeys((fleet.probe_namespace, client_namespace(fleet, region), *own)))
 
 
@@ -522,7 +521,7 @@ class PodBatch:
             return poll(create, until=lambda _: True, within=SERVICE_ACCOUNT_TIMEOUT, wait=0.2, transient=transient)
 
     def create_test_pod(self, cluster: Cluster, manifest: KubeObject) -> KubeObject:
-        """Like `create`, but raise PodGone if the pod's node is being drained.
+        """Create a Pod as `create` does, but raise PodGone if its node is being drained.
 
         A pod with a `nodeName` ignores a cordon, and `kubectl drain` lists the pods only once, right after its cordon.
         So the node is read again after the creation: if it is still not cordoned, any drain will list the pod.
@@ -618,9 +617,8 @@ def start_when_ready(
         return []
     states = dict.fromkeys(waiting, PodState("the API does not list the pod yet"))
     starting: list[tuple[ProbePod, Future[T]]] = []
-    selector = f"{OWNED}=true,{RUN}={run}"
     pool = region_pool()
-    for resource, state in _follow_pods(cluster, pods[0].namespace, selector, within):
+    for resource, state in _follow_pods(cluster, pods[0].namespace, _run_selector(run), within):
         name = resource["metadata"]["name"]
         if name in waiting:
             if not state.omits_cause_of(states[name]):
@@ -781,6 +779,15 @@ def ipv6_of(pod: KubeObject) -> IPv6Address | None:
 def pods_path(namespace: str) -> str:
     """Return the API path of a namespace's pods."""
     return f"/api/v1/namespaces/{namespace}/pods"
+
+
+def list_run_pods(cluster: Cluster, namespace: str, run: str) -> list[KubeObject]:
+    """Return the pods that a run has created in a namespace. Raises ProbeError."""
+    return cluster.items(pods_path(namespace), labelSelector=_run_selector(run))
+
+
+def _run_selector(run: str) -> str:
+    return f"{OWNED}=true,{RUN}={run}"
 
 
 def _pod_path(namespace: str, name: str) -> str:

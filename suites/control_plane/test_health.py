@@ -16,7 +16,7 @@ from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.analysis.routing.mesh_fixes import KVSTORE, MeshFixes
 from meshproof.analysis.scope import cni_plugin_of
 from meshproof.analysis.underlay.tunnel_port import unplanned_tunnel_port
-from meshproof.model.advice import Advice, NextCheck
+from meshproof.model.advice import NextCheck
 from meshproof.model.availability import Down, State, without_markup
 from meshproof.model.facts import (
     BgpSession,
@@ -108,7 +108,7 @@ def test_components_are_healthy(plan: Plan, components: Components, inventory: I
             *missing_region_gaps(plan, observed_regions, "its components"),
             *_unknown_health(installed),
         ],
-        warnings=list(_release_remarks(plan, installed)),
+        remarks=list(_release_remarks(plan, installed)),
     )
 
 
@@ -200,7 +200,13 @@ def _health_findings(components: Sequence[Component], down: Sequence[Down], fixe
         if problem is None:
             continue
         if component.name == KVSTORE and component.is_missing:
-            problem = _without_api_server(problem, fixes.install_api_server(component.region))
+            problem = replace(
+                problem,
+                observed="not installed",
+                cause="Cluster Mesh is not enabled there, so no other cluster can read its nodes and identities",
+                advice=fixes.install_api_server(component.region),
+                correction=Correction(SetupStep.MESH_API_SERVER),
+            )
         for finding in _down_replicas(component, down) or [problem]:
             if component.region in forwarding and finding.layer is not Layer.SESSION:
                 # Calico's other components program no route, and need the pod network themselves.
@@ -227,16 +233,6 @@ def _down_replicas(item: Component, down: Sequence[Down]) -> list[Finding]:
         for replica in down
         if (replica.region, replica.workload) == (item.region, item.name)
     ]
-
-
-def _without_api_server(finding: Finding, advice: Advice) -> Finding:
-    return replace(
-        finding,
-        observed="not installed",
-        cause="Cluster Mesh is not enabled there, so no other cluster can read its nodes and identities",
-        advice=advice,
-        correction=Correction(SetupStep.MESH_API_SERVER),
-    )
 
 
 def _down_component(item: Component, down: Down) -> Finding:
@@ -291,7 +287,7 @@ def test_datapaths_match(plan: Plan, inventory: Inventory, components: Component
             *missing_node_gaps(planned_nodes(plan, inventory), observed, "its datapath settings", components.gaps),
             *unknown,
         ],
-        warnings=[*remarks, *unread_interfaces(components)],
+        remarks=[*remarks, *unread_interfaces(components)],
     )
 
 
@@ -339,7 +335,7 @@ def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Compo
             *gap_findings(inventory.gaps),
             *missing_node_gaps(nodes, examined, "its network interfaces", components.gaps),
         ],
-        warnings=unread_interfaces(components),
+        remarks=unread_interfaces(components),
     )
 
 
@@ -484,7 +480,7 @@ def test_all_sessions_are_established(
             *identity_gaps(plan, configuration),
             *missing_node_gaps(routing.sampled(nodes.values()), observed, "BGP sessions", routing.gaps),
         ],
-        warnings=[
+        remarks=[
             f"{region}: {pluralize(number, 'peering')} without a password (BGPPeer spec.password)"
             for region, number in sorted(unauthenticated.items())
         ],
@@ -578,7 +574,7 @@ def test_agents_reach_all_nodes(plan: Plan, inventory: Inventory, federation: Fe
             *missing_node_gaps(nodes, results, "the agent's view of node health", federation.gaps),
             *probes.gaps,
         ],
-        warnings=[
+        remarks=[
             f"{cluster}: only the nodes' own addresses count, because CiliumClusterwideNetworkPolicy {policy} denies "
             "the probes of health endpoints, from the entity remote-node to reserved:health"
             for cluster, policy in sorted(federation.health_denials)

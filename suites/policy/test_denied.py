@@ -5,7 +5,7 @@ from collections.abc import Hashable, Iterator
 from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, gap_findings, requirement
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.conformance.access_table import render_access_table
-from meshproof.analysis.policy.conformance.closed_world import remainder_findings
+from meshproof.analysis.policy.conformance.closed_world import undeclared_flow_findings
 from meshproof.analysis.policy.conformance.flows import (
     check_denied,
     flows_by_intent,
@@ -53,7 +53,7 @@ def test_undeclared_ports_are_denied(
 def check_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that only the declared ports are open between database pods (NET-POL-007)."""
     predictor = shared_predictor(policies, plan, enforcement.participants)
-    excess, unknown = remainder_findings(plan, policies, enforcement, None)
+    excess, unknown = undeclared_flow_findings(plan, policies, enforcement, None)
     without_listeners = _regions_without_listeners(enforcement)
     scans = scans_from(enforcement, database=True)
     open_ports, scan_gaps = scan_findings(scans, predictor)
@@ -73,8 +73,8 @@ def check_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcem
         ],
         violations=[*open_ports, *excess],
         what="probes of undeclared ports between database pods",
-        warnings=[
-            *_sctp_warnings(enforcement),
+        remarks=[
+            *_sctp_remarks(enforcement),
             *([_NO_LISTENERS] if without_listeners else []),
             *sampling_remarks(scans),
         ],
@@ -103,7 +103,7 @@ def _required_between_database_pods(plan: Plan, without_listeners: set[str]) -> 
 @requirement("NET-POL-011", needs=["policy"], optional_facts=["enforcement"])
 def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that ingress to database pods is limited to the declared roles and ports (NET-POL-011)."""
-    excess, unknown = remainder_findings(plan, policies, enforcement, Direction.INGRESS)
+    excess, unknown = undeclared_flow_findings(plan, policies, enforcement, Direction.INGRESS)
     predictor = shared_predictor(policies, plan, enforcement.participants)
     scans = scans_from(enforcement, database=False)
     open_ports, scan_gaps = scan_findings(scans, predictor)
@@ -132,9 +132,9 @@ def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcemen
             *_ipv6_gaps(plan, enforcement),
         ],
         what=f"{probes} and a scan of {coverage}" if coverage else f"{probes} to selected ports",
-        warnings=[
-            *_node_port_warnings(enforcement),
-            *_spoofing_warnings(enforcement),
+        remarks=[
+            *_node_port_remarks(enforcement),
+            *_spoofing_remarks(enforcement),
             *(["NodePorts and spoofing were not tested over IPv6"] if plan.dual_stack else []),
             *scan_remarks,
         ],
@@ -164,7 +164,7 @@ def _required_from_pods_without_role(plan: Plan) -> dict[Hashable, str]:
 )
 def test_undeclared_egress_is_denied(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that egress from database pods is limited to the declared roles and DNS (NET-POL-013)."""
-    excess, unknown = remainder_findings(plan, policies, enforcement, Direction.EGRESS)
+    excess, unknown = undeclared_flow_findings(plan, policies, enforcement, Direction.EGRESS)
     required: dict[Hashable, str] = {
         (region.name, PeerKind.NO_ROLE): PathRef(f"{DATABASE} pods of " + RegionRef(region.name), "pods without a role")
         for region in plan.regions
@@ -217,7 +217,7 @@ def _undeclared_flows(plan: Plan, enforcement: Enforcement) -> list[ObservedFlow
     ]
 
 
-def _sctp_warnings(enforcement: Enforcement) -> Iterator[str]:
+def _sctp_remarks(enforcement: Enforcement) -> Iterator[str]:
     if regions := [gap.region for gap in enforcement.gaps_naming("sctp")]:
         yield f"SCTP was not probed on nodes of {format_list(regions)} that lack it: a run loads no kernel module"
 
@@ -228,13 +228,13 @@ def _ipv6_gaps(plan: Plan, enforcement: Enforcement) -> Iterator[Finding]:
         yield Finding("pods of " + RegionRef(region), "probes of every IP family", observed)
 
 
-def _spoofing_warnings(enforcement: Enforcement) -> Iterator[str]:
+def _spoofing_remarks(enforcement: Enforcement) -> Iterator[str]:
     if skipped := enforcement.gaps_naming("spoofing-disabled"):
         detail = format_list((f"{gap.subject}: {gap.error}" for gap in skipped), limit=_MAX_LISTED_GAPS)
         yield f"source address spoofing was not tested: {detail}"
 
 
-def _node_port_warnings(enforcement: Enforcement) -> Iterator[str]:
+def _node_port_remarks(enforcement: Enforcement) -> Iterator[str]:
     for gap in enforcement.gaps_naming(NODE_PROBES_DISABLED):
         yield f"{gap.subject} was not probed: that {gap.error}"
     if unused := unused_test_pods(enforcement):

@@ -115,7 +115,7 @@ def test_clusters_have_reflectors(plan: Plan, inventory: Inventory, configuratio
     found.add(_check_shared_cluster_ids(clusters_by_id, configuration))
     return conclude(
         expected="every cluster has a route reflector with a cluster id that no other cluster of its AS uses",
-        warnings=found.warnings,
+        remarks=found.remarks,
         examined=found.examined,
         what="route reflectors",
         measured=_describe_cluster_ids(ids),
@@ -151,20 +151,16 @@ def _no_reflector(region: RegionPlan, nodes: int, peerings: Peerings) -> Finding
 def _wrong_cluster_id(node: Node, cluster_id: str | None, region: RegionPlan, peerings: Peerings) -> Iterator[Finding]:
     subject = "reflector " + NodeRef(node.region, node.name)
     if cluster_id is None:
-        yield _no_cluster_id(subject, region, peerings)
+        yield Finding(
+            subject,
+            expected="a route reflector cluster id",
+            observed="no cluster id",
+            cause="a node without a cluster id does not reflect routes",
+            advice=peerings.set_up_reflectors(region),
+            correction=_REFLECTORS,
+        )
     elif region.cluster_id is not None and cluster_id != region.cluster_id:
         yield Finding(subject, f"cluster id {region.cluster_id}", f"cluster id {cluster_id}")
-
-
-def _no_cluster_id(subject: str, region: RegionPlan, peerings: Peerings) -> Finding:
-    return Finding(
-        subject,
-        expected="a route reflector cluster id",
-        observed="no cluster id",
-        cause="a node without a cluster id does not reflect routes",
-        advice=peerings.set_up_reflectors(region),
-        correction=_REFLECTORS,
-    )
 
 
 def _check_shared_cluster_ids(clusters_by_id: Mapping[str, set[str]], configuration: MeshConfiguration) -> Findings:
@@ -176,7 +172,7 @@ def _check_shared_cluster_ids(clusters_by_id: Mapping[str, set[str]], configurat
             expected = "distinct route reflector cluster ids"
             found.violations.append(Finding(names, expected, f"share {shared_id}", cause=cause))
         elif len(clusters) > 1:
-            found.warnings.append(
+            found.remarks.append(
                 f"{names} share the cluster id {shared_id}, which is harmless as long as their ASNs differ"
             )
     return found
@@ -242,7 +238,7 @@ def test_ibgp_sessions_are_established(
         examined=len(sessions),
         what=f"iBGP sessions{routing.sample_note}",
         measured=_describe_sessions(plan, inventory, routing, internal=True),
-        warnings=_age_remarks(plan, inventory, routing, internal=True),
+        remarks=_age_remarks(plan, inventory, routing, internal=True),
         violations=[
             *(down_finding(NodeRef(down.region, down.node), down) for down in routing.down),
             *_group_findings(faults, inventory),
@@ -286,10 +282,10 @@ def test_ebgp_sessions_are_established(
         examined=len(peerings),
         what=f"BGP peerings of a {speaker} with a remote cluster{routing.sample_note}",
         measured=_describe_sessions(plan, inventory, routing, internal=False),
-        warnings=_age_remarks(plan, inventory, routing, internal=False),
+        remarks=_age_remarks(plan, inventory, routing, internal=False),
         violations=[
             *_connection_findings(plan, inventory, index, faults),
-            *_sessions_with_strangers(plan, inventory, configuration, routing),
+            *_sessions_with_unknown_hosts(plan, inventory, configuration, routing),
         ],
         gaps=[
             *gap_findings(inventory.gaps),
@@ -299,7 +295,7 @@ def test_ebgp_sessions_are_established(
     )
 
 
-def _sessions_with_strangers(
+def _sessions_with_unknown_hosts(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
 ) -> Iterator[Finding]:
     """Report cross-cluster BGPPeers whose address no node has, but which a host answers. It can announce routes."""

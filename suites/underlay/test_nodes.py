@@ -16,7 +16,7 @@ from typing import NamedTuple, TypeAlias
 from meshproof import NodeRef, ObjectRef, PathRef, RegionRef, not_applicable, not_tested, requirement
 from meshproof.analysis.diagnosis.partition import find_dead_paths
 from meshproof.analysis.routing.expected import list_border_nodes, planned_nodes
-from meshproof.analysis.routing.mesh_fixes import KVSTORE
+from meshproof.analysis.routing.mesh_fixes import KVSTORE, ready_kvstores
 from meshproof.analysis.underlay.nodes import (
     PORTS,
     PRIVATE_CIDRS,
@@ -227,9 +227,9 @@ def test_required_ports_are_unfiltered(
     bgp_outcome = _bgp_outcomes(configuration, routing, underlay, border_nodes)
     results = _port_results(port_plan, underlay, border_nodes, bgp_outcome)
     outcomes = [(connection.label, result[0]) for connection, result in results.items() if result]
-    warnings = port_plan.warnings
+    remarks = port_plan.remarks
     if refused := sum(outcome is ProbeOutcome.REFUSED for _, outcome in outcomes):
-        warnings.append(f"{refused} of the connections were refused: unfiltered port, but no listener")
+        remarks.append(f"{refused} of the connections were refused: unfiltered port, but no listener")
     coverage = (
         coverage_note({(connection.source, connection.target) for connection in results})
         if underlay.node_sample
@@ -248,7 +248,7 @@ def test_required_ports_are_unfiltered(
             *_pair_gaps(_undecided_pairs(results), inventory, "a connection attempt"),
             *(gap_findings(underlay.gaps) if not underlay.port_probes else ()),
         ],
-        warnings=warnings,
+        remarks=remarks,
     )
 
 
@@ -318,7 +318,8 @@ def _blame_dead_paths(
 ) -> list[Finding]:
     """Name lost pod traffic as the cause, if it explains every failed connection."""
     if plan.cni is Cni.CILIUM_CLUSTERMESH and _needs_dead_paths(results, dead):
-        return [_as_symptom_of_pod_traffic(finding) for finding in violations]
+        cause = "a NodePort forwards to a pod on another node, which this node does not reach"
+        return [replace(finding, cause=cause, symptom_of="NET-POD-006", effects=()) for finding in violations]
     failed = {
         (connection.source, connection.target)
         for connection, (outcome, _) in results.items()
@@ -336,11 +337,6 @@ def _needs_dead_paths(results: Mapping["_Connection", PairResult], dead: Collect
     return bool(silent) and all(
         any(node[0] == other[0] and (node, other) in dead for other in answering) for node in silent
     )
-
-
-def _as_symptom_of_pod_traffic(finding: Finding) -> Finding:
-    cause = "a NodePort forwards to a pod on another node, which this node does not reach"
-    return replace(finding, cause=cause, symptom_of="NET-POD-006", effects=())
 
 
 class _Connection(NamedTuple):
@@ -397,7 +393,7 @@ def _filtered_ports(
     for connection, result in results.items():
         if result is not None and result[0] not in UNFILTERED and result[0] is not ProbeOutcome.INCONCLUSIVE:
             failed[connection.role, connection.label].append((connection.source, (connection.target, result[0])))
-    with_backend = {pod.region for pod in inventory.pods if pod.ready and ("k8s-app", KVSTORE) in pod.labels}
+    with_backend = {pod.region for pod in ready_kvstores(inventory)}
     for (role, port), failures in failed.items():
         required = ((connection.source, connection.target) for connection in results if connection.label == port)
         for sources, targets, outcome in _group_failures(failures, underlay.node_sample, required):
@@ -649,7 +645,7 @@ def test_ip_forwarding_is_persistent(plan: Plan, inventory: Inventory, underlay:
         examined=examined,
         what="nodes",
         measured=format_groups((setting.name, setting.value) for setting in underlay.settings),
-        warnings=list(_forwarding_remarks(left_to_cni, inventory)),
+        remarks=list(_forwarding_remarks(left_to_cni, inventory)),
         violations=_wrong_sysctls(violations, inventory),
         gaps=gaps,
     )

@@ -18,7 +18,7 @@ from meshproof.model.verdict import Finding, Verdict, conclude
 
 @dataclass(frozen=True)
 class ExpectedChange:
-    """An addition or removal on which all observers must converge, or an invariant.
+    """An addition or removal on which all observers must converge, or an invariant. Times are monotonic seconds.
 
     Attributes:
         subject: the affected object; matches `Sample.subject`.
@@ -47,7 +47,7 @@ class ExpectedChange:
 
 @dataclass(frozen=True)
 class Sample:
-    """The result of polling one observer for a subject.
+    """The result of polling one observer for a subject. Times are monotonic seconds.
 
     Attributes:
         started: the time of the request.
@@ -66,7 +66,7 @@ class Sample:
 
 @dataclass(frozen=True)
 class ConvergenceHistory:
-    """The changes and samples of one check. `remarks` become warnings of the verdict."""
+    """The changes and samples of one check. `remarks` are copied to the verdict."""
 
     changes: tuple[ExpectedChange, ...]
     samples: tuple[Sample, ...]
@@ -171,7 +171,7 @@ def check_convergence(expected: str, history: ConvergenceHistory) -> Verdict:
         what="sample series",
         violations=violations,
         gaps=gaps,
-        warnings=history.remarks,
+        remarks=history.remarks,
     )
 
 

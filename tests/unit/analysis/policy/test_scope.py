@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.analysis.policy.conformance.closed_world import evaluate_remainder
+from meshproof.analysis.policy.conformance.closed_world import evaluate_undeclared_flows
 from meshproof.analysis.policy.scope import restrict_policies
 from meshproof.lab.tools.bench_tenants import add_tenants
 from meshproof.model.facts import Gap, Policies, PolicyObject
@@ -38,7 +38,7 @@ class SharedClusters:
         return restrict_policies(replace(self.facts, objects=(*self.facts.objects, added)), self.fleet)
 
     def undeclared_peers(self, facts):
-        return " ".join(flows.peer for flows in evaluate_remainder(facts, self.plan, frozenset())[1].excess)
+        return " ".join(flows.peer for flows in evaluate_undeclared_flows(facts, self.plan, frozenset())[1].excess)
 
 
 @pytest.fixture(scope="module", params=["real-calico", "real-cilium"])
@@ -58,7 +58,7 @@ def test_other_teams_become_one_remark(shared):
     assert restrict_policies(facts, shared.fleet) == facts
     verdict = rules.test_every_selector_matches_something(shared.plan, facts)
     assert verdict.outcome is Outcome.MET
-    assert [f"8 in {shared.region}" in warning for warning in verdict.warnings] == [True]
+    assert [f"8 in {shared.region}" in remark for remark in verdict.remarks] == [True]
 
 
 @pytest.mark.parametrize("selector", [{"matchLabels": {"app": "scaled-to-zero"}}, CONTRADICTION])
