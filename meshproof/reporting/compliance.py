@@ -80,8 +80,6 @@ from meshproof.storage.run_folder import Run, count_retries
 
 F = TypeVar("F")
 
-MAX_OBSERVATIONS = 3
-
 
 @dataclass(frozen=True)
 class Report:
@@ -411,7 +409,9 @@ def _distinct_causes(report: Report) -> list[dict[str, Any]]:
         if earlier := next(same, None):
             own = [] if data["requirement"] == earlier["requirement"] else [data["requirement"]]
             earlier["explains"] = list(dict.fromkeys((*earlier["explains"], *own, *data["explains"])))
-            earlier["where"] = list(dict.fromkeys((*earlier["where"], *data["where"])))
+            places = [place for place in data["where"] if place not in earlier["where"]]
+            earlier["where"] += places
+            earlier["also"] += [f"at {place}" for place in places]
         else:
             causes.append(data)
     return causes
@@ -426,9 +426,11 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
     if check and (is_step or len(findings) < len(check.violations)):
         part = conclude(expected=check.expected, examined=check.examined, violations=findings, gaps=())
         observed, text = part.observed, part.cause or ""
-    if len(findings) > 1:  # a check may have appended a caveat, which must stay
+    also: list[str] = []
+    if len(findings) > 1:  # only the count is replaced, because a check may have appended a caveat
         counted = conclude(expected="", examined=len(findings), violations=findings, gaps=())
-        observed = observed.replace(counted.observed, _observed_at_first_place(counted.findings))
+        first, also = counted.findings[0], _describe_others(counted.findings)
+        observed = observed.replace(counted.observed, f"{first.subject}: {first.observed}")
     return {
         "layer": cause.layer,
         "requirement": cause.requirement,
@@ -436,6 +438,7 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
         "setting": _setting(cause.findings),
         "title": row.requirement.title,
         "observed": observed,
+        "also": also,
         "where": list(dict.fromkeys(finding.subject for finding in findings if finding.subject)),
         "confirm": report.confirm(row, cause.findings),
         "explains": list(cause.explains),
@@ -444,12 +447,11 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
     }
 
 
-def _observed_at_first_place(findings: Sequence[Finding]) -> str:
-    """Return all that is wrong with the first subject of a cause. `RootCauseEntry.where` has the other subjects."""
-    subject = findings[0].subject
-    own = list(dict.fromkeys(finding.observed for finding in findings if finding.subject == subject))
-    more = f" (and {len(own) - MAX_OBSERVATIONS} more)" if own[MAX_OBSERVATIONS:] else ""
-    return f"{subject}: {'; '.join(own[:MAX_OBSERVATIONS])}{more}"
+def _describe_others(findings: Sequence[Finding]) -> list[str]:
+    """Name each finding but the first: by its subject or, if that is the same, by what was observed."""
+    first, *others = findings
+    texts = (finding.observed if finding.subject == first.subject else f"at {finding.subject}" for finding in others)
+    return [text for text in dict.fromkeys(texts) if text != first.observed]
 
 
 def _step_data(corrections: Sequence[Correction], report: Report) -> dict[str, Any]:

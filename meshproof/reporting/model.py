@@ -253,6 +253,7 @@ class RootCauseEntry(_Model):
     text: str = Field(description="The cause: known if there is a `setting`, and otherwise likely. It can be empty.")
     title: str
     observed: str
+    also: tuple[str, ...] = Field(default=(), description="The findings after the one in `observed`, in short.")
     where: tuple[str, ...]
     remedy: str = Field(description="The first change if there is a `fix`, and otherwise the next check.")
     explains: tuple[str, ...]
@@ -268,10 +269,10 @@ class RootCauseEntry(_Model):
     clusters: tuple[str, ...] = Field(default=(), description="Those that `apply` is for, with their API servers.")
 
     @property
-    def other_places(self) -> str:
-        """The second and the third place of the cause, and a count of the rest. `observed` begins with the first."""
-        hidden = len(self.where[3:])
-        return "; ".join((*self.where[1:3], f"and {hidden} more") if hidden else self.where[1:])
+    def also_text(self) -> str:
+        """The second and the third finding of the cause, and a count of the rest; "" if it has only one."""
+        shown, hidden = self.also[:2], self.also[2:]
+        return "; ".join((*shown, f"and {len(hidden)} more") if hidden else shown)
 
     @property
     def advice_label(self) -> str:

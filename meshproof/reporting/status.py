@@ -70,7 +70,7 @@ def run_properties(compliance: Compliance) -> dict[str, str]:
         details = "; ".join(filter(None, (entry.text, entry.step)))
         properties[entry.title] = f"{entry.answer.label}: {details}"
     for label, cause in compliance.causes.items():
-        others = cause.other_places and f"; also at {cause.other_places}"
+        others = cause.also_text and f"; also {cause.also_text}"
         properties[label] = f"{cause.observed}{others} ({cause.requirement})"
     for number, trace in enumerate(compliance.traces, start=1):
         properties[f"Trace {number}"] = f"{trace.title}: {trace.summary}"

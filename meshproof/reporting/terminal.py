@@ -306,7 +306,7 @@ def _causes(compliance: Compliance) -> Iterator[_Field]:
         priority, colour, also = _Priority.NORMAL, "yellow", "Also advisory"
     for heading, cause in others[:1]:
         yield _Field(heading, [f"{cause.requirement}: {_what_is_wrong(cause)}"], None, priority, colour)
-        yield _Field("  also at", [cause.other_places], None, priority)
+        yield _Field("  also", [cause.also_text], None, _Priority.LOW)
         yield _advice(cause, _Priority.LOW)
     if rest := [cause.requirement for _, cause in others[1:]]:
         yield _Field("Other causes", [f"{format_list(rest)}; see the report"], 1, priority, colour)
@@ -328,7 +328,7 @@ def _first_violation(rows: Sequence[RequirementEntry]) -> str:
 def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> Iterator[_Field]:
     row = compliance.requirement(cause.requirement)
     yield _Field(heading, [cause.observed], None, colour="red")
-    yield _Field("  also at", [cause.other_places], None)
+    yield _Field("  also", [cause.also_text], None, _Priority.HIGH)
     if {row.id, *cause.explains}.isdisjoint(compliance.gate.blocking):
         yield _Field("  violates", [f"{row.id}; {row.gate}"], None)
         yield _Field("  risk", [row.risk], None, _Priority.HIGH)
@@ -366,7 +366,7 @@ def _advice(cause: RootCauseEntry, priority: _Priority) -> _Field:
 def _advisory(compliance: Compliance, heading: str, cause: RootCauseEntry) -> Iterator[_Field]:
     row = compliance.requirement(cause.requirement)
     yield _Field(heading, [f"{row.id}: {_what_is_wrong(cause)}"], None, _Priority.NORMAL, "yellow")
-    yield _Field("  also at", [cause.other_places], None, _Priority.NORMAL)
+    yield _Field("  also", [cause.also_text], None, _Priority.NORMAL)
     if row.mark == "undecided":
         yield _Field("  gate", [row.gate], 2, _Priority.HIGH)
     yield _Field("  risk", [row.risk], None, _Priority.NORMAL)

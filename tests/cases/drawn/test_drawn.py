@@ -19,7 +19,8 @@ SCREENS = {
     ),
     "drop-tcp-10250-node-2": "through the kubelet of us-east-1-node-2 (no answer within 10 s) next step Check that",
     "freeze-etcd-node-1": "next step Check the API server of us-east-1 and its etcd",
-    "delete-deployments-calico-typha": "no New database pods do not reach a peer",
+    "delete-deployments-calico-typha": "no New database pods cannot open a required connection",
+    "delete-secrets-bgp-secrets": "BGP state Connect also at us-east-1-node-1 -> us-east-2-node-1 (10.1.1.10); at",
     "delete-secrets-remote-cluster-secret-cluster-us-west-1": "not found: remote-cluster-secret-cluster-us-west-1",
     "delete-statefulsets-cockroachdb": "us-east-1/cockroachdb: not found, nor a StatefulSet for them",
     "refuse-tcp-2379-clustermesh-apiserver-node-2": "(refused); Ready: clustermesh-apiserver-",
@@ -35,6 +36,7 @@ def test_all_properties_hold(recording, tmp_path):
 
     assert broken_properties(read_trial(recording, report)) == [], "\n".join(lines)
     assert SCREENS.get(recording.name, "") in " ".join(" ".join(lines).split())
+    assert "  traced" not in "".join(lines), "no trace of these recordings narrows the place"
     if report.obstacles and not report.has_failing_violation:
         labels = [line.split("  ")[0] for line in lines[-1 - lines[::-1].index("") :][2:]]
         assert list(filter(None, labels)) == ["Not observed", "Report"]

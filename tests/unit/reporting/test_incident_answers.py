@@ -84,7 +84,7 @@ def test_the_rest_is_claimed_only_with_evidence(facts, sentence):
             NodeRole.REPLICA,
             True,
             Answer.PARTLY,
-            "The loss of * would stop the database (the database serves in * and *: 2 of 3 members are live; * is down*",
+            "The loss of * would stop the database (* serves in * and *: 2 of 3 members are live; * is down*",
         ),
         (NodeRole.REPLICA, None, Answer.PARTLY, "*quorum is unknown: 2 of 3*"),
         (NodeRole.SYNCHRONOUS, True, Answer.NO, "*cannot commit, since there is no synchronous standby: 2 of 3*"),

@@ -85,9 +85,9 @@ def test_a_failed_run_shows_the_state_of_the_database(tmp_path, violated, is_sho
 @pytest.mark.parametrize(("places", "expected"), [("a", []), ("abc", ["b; c"]), ("abcde", ["b; c; and 2 more"])])
 def test_three_places_of_a_cause_are_named(tmp_path, places, expected):
     compliance = finished_run(tmp_path, {"NET-POD-002": "a: lost probes"}).compliance
-    cause = compliance.root_cause.model_copy(update={"where": tuple(places)})
+    cause = compliance.root_cause.model_copy(update={"also": tuple(places[1:])})
     lines = format_summary(compliance.model_copy(update={"root_cause": cause}), "report", "", 120, plain)
-    assert [line.removeprefix("  also at").strip() for line in lines if "also at" in line] == expected
+    assert [line.removeprefix("  also").strip() for line in lines if line.startswith("  also")] == expected
 
 
 def test_a_narrow_terminal_shows_the_same(tmp_path):
