@@ -193,11 +193,11 @@ class RunCommand:
     revert: tuple[str, ...]
 
     def apply(self, admin: LabAdmin) -> None:
-        """Run `inject`."""
+        """Run the command `inject`."""
         admin.run(self.location, self.inject)
 
     def heal(self, admin: LabAdmin, saved: None) -> None:
-        """Run `revert`, ignoring its exit code."""
+        """Run the command `revert`, ignoring its exit code."""
         admin.run(self.location, self.revert, check=False)
 
 

@@ -121,7 +121,7 @@ def remove(groups: Iterable[Path]) -> None:
 
 
 def thaw(groups: Iterable[Path]) -> None:
-    """Run `THAW` for the cgroups."""
+    """Thaw the frozen cgroups."""
     for group in groups:
         subprocess.run(["sh", "-c", THAW.format('"$0"'), group], check=False)
 

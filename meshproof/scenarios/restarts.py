@@ -147,7 +147,7 @@ class RestartHistory:
 
 
 def catch_up_time(plan: Plan) -> timedelta:
-    """Return `CATCH_UP` for the plan's database; zero without one."""
+    """Return the time that the plan's database gets to catch up after a restart; zero without a database."""
     return CATCH_UP[plan.database.engine] if plan.database else timedelta(0)
 
 

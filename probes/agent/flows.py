@@ -37,7 +37,7 @@ PORT_SETS = 8  # further targets share them, because a bound port is not availab
 
 
 def tcp_state(sock: socket.socket) -> dict[str, int]:
-    """Return `TCP_STATE_FIELDS`. Those that the kernel lacks are 0."""
+    """Return the `TCP_STATE_FIELDS` of a socket's TCP_INFO. Those that the kernel lacks are 0."""
     info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_STATE.size)
     return dict(zip(TCP_STATE_FIELDS, TCP_STATE.unpack(info.ljust(TCP_STATE.size, b"\0"))))  # noqa: B905 (3.8 has no strict)
 

@@ -14,7 +14,7 @@ ENDPOINT_DELAY = timedelta(seconds=5)
 
 
 def observe_down(clusters: Clusters, part: Part) -> tuple[Down, ...]:
-    """Return the result of `find_down` for all regions."""
+    """Return the pods of a part that are not Ready, and its workloads that have none, in all regions."""
     plan = clusters.fleet.plan
     by_region = clusters.observe_regions(lambda cluster: find_down(cluster, plan, part), [], "pods")
     earliest = clusters.created - ENDPOINT_DELAY

@@ -225,7 +225,7 @@ def start_pods(
 def with_outcomes(
     probe_set: ProbeSet, ready: Mapping[str, ProbePod], failed: Mapping[ProbePod, ProbeError]
 ) -> ProbeSet:
-    """Return the set with the pods that are `ready`, by identity, and a gap or an unprobed node for those `failed`."""
+    """Return the set with only its `ready` pods, keyed by identity. A `failed` pod adds a gap or an unprobed node."""
     faulty = _faulty_nodes(failed, ready.values())
     gaps = (*probe_set.gaps, *(_pod_gap(pod, error) for pod, error in failed.items() if pod.node_key not in faulty))
     pods = tuple(ready[pod.identity] for pod in probe_set.pods if pod.identity in ready and pod.node_key not in faulty)

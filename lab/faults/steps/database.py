@@ -55,13 +55,13 @@ class RunSql:
     database: str = "postgres"
 
     def apply(self, admin: LabAdmin) -> str:
-        """Run `inject` and return the region in which it ran."""
+        """Run the SQL of `inject`, and return the region in which it ran."""
         region = self.region or primary_region(admin)
         run_sql(admin, region, *self.inject, database=self.database)
         return region
 
     def heal(self, admin: LabAdmin, saved: str) -> None:
-        """Run `revert`."""
+        """Run the SQL of `revert`."""
         region = primary_region(admin) if self.replicated else saved
         run_sql(admin, region, *self.revert, database=self.database)
 

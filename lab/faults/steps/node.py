@@ -153,7 +153,7 @@ def drop_on_node(node: LabNode, match: str, hook: str = "forward") -> NftFilter:
 
 
 def drop_in_region(region: LabRegion, match: str, hook: str = "forward") -> tuple[NftFilter, ...]:
-    """Return `drop_on_node` for every node of a region."""
+    """Return the steps that drop packets on every node of a region, as `drop_on_node` does on one."""
     return tuple(drop_on_node(node, match, hook) for node in region.nodes)
 
 

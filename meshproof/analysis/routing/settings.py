@@ -42,7 +42,7 @@ def calico_setting(region: str, kind: str, name: str, *, path: str, effect: str)
 
 
 def pool_without_snat(addressing: Addressing, pod: ProbeEndpoint) -> Setting | None:
-    """Return `natOutgoing` of the pod's IPPool, if it is off."""
+    """Return the setting `natOutgoing` of the pod's IPPool, if it is off."""
     for pool in addressing.pools:
         if pool.region == pod.region and pod.address in pool.cidr and not pool.nat_outgoing:
             return calico_setting(
@@ -72,7 +72,7 @@ def pool_without_tunnel(addressing: Addressing, region: str, prefix: IPv4Network
 
 
 def unadvertised_services(region: RegionPlan) -> Setting:
-    """Return `serviceClusterIPs` of a cluster that does not advertise its service CIDR."""
+    """Return the setting `serviceClusterIPs` of a cluster that does not advertise its service CIDR."""
     return calico_setting(
         region.name,
         "BGPConfiguration",
@@ -204,7 +204,7 @@ class RouteSettings:
         return None
 
     def next_hop_self(self, reflector: Node, receiver: RegionPlan) -> Setting | None:
-        """Return `keepOriginalNextHop` of a reflector's BGPPeer for another region, if it is off."""
+        """Return the setting `keepOriginalNextHop` of a reflector's BGPPeer for another region, if it is off."""
         for peering in self.configuration.peerings:
             is_outbound = reflector.region != receiver.name and covers(receiver.node_cidrs, peering.peer_ip)
             if is_outbound and not peering.keep_next_hop and is_local(peering, reflector):
@@ -218,7 +218,7 @@ class RouteSettings:
         return None
 
     def left_to_felix(self, region: str, affected: Collection[str]) -> Setting | None:
-        """Return `programClusterRoutes` of one of the `affected` regions, in which Felix programs the routes."""
+        """Return the setting `programClusterRoutes` of an `affected` region in which Felix programs the routes."""
         values = {identity.region: identity.program_cluster_routes for identity in self.configuration.identities}
         if values.get(region) in (None, "Enabled"):
             return None

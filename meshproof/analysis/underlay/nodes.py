@@ -330,7 +330,7 @@ def may_reset_session(spec: PortProbeSpec, inventory: Inventory, configuration: 
 def blocked_port_effects(
     plan: Plan, routing: Routing, role: PortRole | None, *, sources: Collection[str], targets: Collection[str]
 ) -> tuple[str, ...] | None:
-    """Return `Finding.effects` of a port that is blocked from some regions to others.
+    """Return the requirements that a port which is blocked between regions can explain, for `Finding.effects`.
 
     No pod traffic depends on the kubelet's port. Routes stay while BGP sessions do; only later changes may be lost.
     """

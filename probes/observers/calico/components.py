@@ -112,7 +112,7 @@ def read_tigera_status(region: str, item: KubeObject) -> Component:
 
 
 def configured_datapath(region: str, node: str, pools: list[AddressPool]) -> Datapath:
-    """Return the datapath that a cluster's pools, of which there is at least one, give a node."""
+    """Return a node's routing mode and encapsulation according to its cluster's IP pools. `pools` is not empty."""
     encapsulation = min(pools, key=lambda pool: (pool.disabled, pool.encapsulation == "none")).encapsulation
     routing = "native" if encapsulation == "none" else "tunnel"
     return replace(read_datapath(region, node, (), pools), routing=routing, encapsulation=encapsulation)
