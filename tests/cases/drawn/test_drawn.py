@@ -1,5 +1,6 @@
 """Replay trials of `make draw`, and judge them by the same properties. A folder is PROFILE/FAILURE."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -21,6 +22,7 @@ SCREENS = {
     "freeze-etcd-node-1": "next step Check the API server of us-east-1 and its etcd",
     "delete-deployments-calico-typha": "no New database pods cannot open a required connection",
     "delete-secrets-bgp-secrets": "BGP state Connect also at us-east-1-node-1 -> us-east-2-node-1 (10.1.1.10); at",
+    "refuse-udp-53-coredns-node-2+drop-ipencap-input-node-1": "traced request dropped in the network between",
     "delete-secrets-remote-cluster-secret-cluster-us-west-1": "not found: remote-cluster-secret-cluster-us-west-1",
     "delete-statefulsets-cockroachdb": "us-east-1/cockroachdb: not found, nor a StatefulSet for them",
     "refuse-tcp-2379-clustermesh-apiserver-node-2": "(refused); Ready: clustermesh-apiserver-",
@@ -35,8 +37,9 @@ def test_all_properties_hold(recording, tmp_path):
     lines = format_summary(report, "report", "", SCREEN_COLUMNS, lambda text, **_: text)
 
     assert broken_properties(read_trial(recording, report)) == [], "\n".join(lines)
-    assert SCREENS.get(recording.name, "") in " ".join(" ".join(lines).split())
-    assert "  traced" not in "".join(lines), "no trace of these recordings narrows the place"
+    screen = " ".join(" ".join(lines).split())
+    assert SCREENS.get(recording.name, "") in screen
+    assert not re.search("unknown hop|after the request was seen| or in the network .* or on node", screen)
     if report.obstacles and not report.has_failing_violation:
         labels = [line.split("  ")[0] for line in lines[-1 - lines[::-1].index("") :][2:]]
         assert list(filter(None, labels)) == ["Not observed", "Report"]
