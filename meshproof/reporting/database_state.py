@@ -61,8 +61,8 @@ class PresentState:
 
     @property
     def text(self) -> str:
-        """The summary, followed by any failed login, the results of the canaries and the time of the reading."""
-        return "; ".join(filter(None, (self.summary, self._failed_logins, self.canaries, self.time)))
+        """The summary, followed by failed or untried logins, the results of the canaries and the time of reading."""
+        return "; ".join(filter(None, (self.summary, self._missing_logins, self.canaries, self.time)))
 
     @property
     def next_loss(self) -> str:
@@ -103,10 +103,13 @@ class PresentState:
         return f"read at {read_at.astimezone(UTC):%H:%M:%S} UTC" if read_at else ""
 
     @property
-    def _failed_logins(self) -> str:
+    def _missing_logins(self) -> str:
         logins = _logins(self.state, self.state.database) if self.state.database else []
-        failed = [login.region for login in logins if not login.node]
-        return f"the SQL login failed in {format_list(failed)}" if failed else ""
+        if failed := [login.region for login in logins if not login.node]:
+            return f"the SQL login failed in {format_list(failed)}"
+        tried = {login.region for login in logins}
+        untried = [region for region in _serving_regions(self.state) if region not in tried]
+        return f"SQL was not tried in {format_list(untried)}" if tried and untried else ""
 
     @property
     def _ready_pods(self) -> str:
@@ -142,9 +145,12 @@ def _describe_quorum(state: DatabaseState, database: Database) -> str:
         reported = ", though no member reports an unavailable range" if state.quorum_by_gauges.holds else ""
         return f"The database's quorum is unknown{reported}"
     serving = _serving_regions(state)
-    where = f" in {format_list(serving)}" if 0 < len(serving) < len(state.plan.regions) else ""
+    where = _name_part(state.plan, serving)
+    if quorum.holds and _has_answered(state, database):
+        tried = {login.region for login in _logins(state, database)}
+        return f"The database serves{_name_part(state.plan, [region for region in serving if region in tried])}"
     if quorum.holds:
-        return f"The database {'serves' if _has_answered(state, database) else 'has a quorum'}{where}"
+        return f"The database has a quorum{where}"
     text = f"database {quorum.failure}"
     if has_system_range(quorum.units):
         text = "database has no quorum for its system ranges, which every table needs"
@@ -154,8 +160,13 @@ def _describe_quorum(state: DatabaseState, database: Database) -> str:
     return f"Seen from {format_list(serving)}, the {text}" if where and _has_lost_region(state) else f"The {text}"
 
 
+def _name_part(plan: Plan, regions: Sequence[str]) -> str:
+    """Return a text such as " in us-east-1 and us-west-1"; "" for all regions of the plan, or for none."""
+    return f" in {format_list(regions)}" if 0 < len(regions) < len(plan.regions) else ""
+
+
 def _has_answered(state: DatabaseState, database: Database) -> bool:
-    """Return whether SQL was tried in the regions with a live member, and no login, statement or canary has failed."""
+    """Return whether SQL was tried in a region with a live member, and no login, statement or canary has failed."""
     logins = _logins(state, database)
     if not logins or any(gap.shows_fault for gap in database.gaps):
         return False

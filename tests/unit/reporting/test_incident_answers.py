@@ -151,3 +151,11 @@ def test_the_database_serves_only_if_sql_was_tried_and_succeeded(login, gaps, te
     gateways = () if login is None else (replace(first, **login), *others)
     facts = replace(facts, gateways=gateways, gaps=gaps, read_at=None)
     assert PresentState(DatabaseState(PLAN, facts)).text == f"The database {text}"
+
+
+def test_the_database_serves_only_in_the_regions_in_which_sql_was_tried():
+    facts = read_facts(facts_file(RECORDINGS / "aws-calico/facts", "database"), Database)
+    facts = replace(facts, gateways=facts.gateways[1:], read_at=None)
+    assert PresentState(DatabaseState(PLAN, facts)).text == (
+        "The database serves in us-east-2 and us-west-1: 3 of 3 members are live; SQL was not tried in us-east-1"
+    )
