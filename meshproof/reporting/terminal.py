@@ -3,6 +3,7 @@
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
+from itertools import zip_longest
 from math import ceil
 from typing import NamedTuple
 
@@ -45,6 +46,7 @@ class _Field(NamedTuple):
     Attributes:
         rows: the limit for each item; 0 for commands and paths, which are neither wrapped nor shortened; None for
             advice, which is wrapped but never shortened.
+        hint: what is appended to the preceding field if there is no room for this one.
     """
 
     label: str
@@ -52,6 +54,7 @@ class _Field(NamedTuple):
     rows: int | None = 1
     priority: _Priority = _Priority.ALWAYS
     colour: str = "bold"
+    hint: str = ""
 
 
 def format_summary(compliance: Compliance, report: str, rerun: str, width: int, markup: Markup) -> list[str]:
@@ -75,7 +78,7 @@ def format_summary(compliance: Compliance, report: str, rerun: str, width: int, 
     if compliance.passed:
         screen = _make_room(screen, [field for field in fields if field.priority <= _Priority.HIGH])
     else:
-        essential = [field for field in fields if field.priority is _Priority.ALWAYS]
+        essential = _with_hints(fields, [field for field in fields if field.priority is _Priority.ALWAYS])
         if compliance.gate.blocking:
             screen = screen._replace(answers=[_without_notes(answer, compliance) for answer in answers])
         else:  # as after an error or with an expired waiver: only the notes have the limits of each sentence
@@ -147,10 +150,23 @@ def _select(fields: Sequence[_Field], screen: _Screen) -> list[_Field]:
     """Return the fields to show, in their order. They are added by priority, until one does not fit whole."""
     shown: list[_Field] = []
     for field in sorted(fields, key=lambda field: field.priority):
-        if field.priority > _Priority.ALWAYS and not screen.has_room([*shown, field]):
+        if field.priority > _Priority.ALWAYS and not screen.has_room(_with_hints(fields, [*shown, field])):
             break
         shown.append(field)
-    return [field for field in fields if field in shown]
+    return _with_hints(fields, shown)
+
+
+def _with_hints(fields: Sequence[_Field], shown: Sequence[_Field]) -> list[_Field]:
+    """Return the shown fields in their order. One that precedes an omitted field ends with that field's hint."""
+    result = []
+    for field, following in zip_longest(fields, fields[1:]):
+        if field not in shown:
+            continue
+        if following and following.hint and following not in shown:
+            result.append(field._replace(items=[f"{item} {following.hint}" for item in field.items]))
+        else:
+            result.append(field)
+    return result
 
 
 def _format_result(compliance: Compliance, width: int, markup: Markup) -> Iterator[str]:
@@ -306,12 +322,18 @@ def _causes(compliance: Compliance) -> Iterator[_Field]:
         priority, colour, also = _Priority.NORMAL, "yellow", "Also advisory"
     for heading, cause in others[:1]:
         yield _Field(heading, [f"{cause.requirement}: {_what_is_wrong(cause)}"], None, priority, colour)
-        yield _Field("  also", [cause.also_text], None, _Priority.LOW)
+        yield _also(cause, _Priority.LOW)
         yield _advice(cause, _Priority.LOW)
     if rest := [cause.requirement for _, cause in others[1:]]:
         yield _Field("Other causes", [f"{format_list(rest)}; see the report"], 1, priority, colour)
     if violated:
         yield _Field(also, [_first_violation(violated)], None, priority, colour)
+
+
+def _also(cause: RootCauseEntry, priority: _Priority) -> _Field:
+    """Return the field for the further findings of a cause. Without room for it, they are only counted."""
+    hint = f"(and {len(cause.also)} more)" if cause.also else ""
+    return _Field("  also", [cause.also_text], None, priority, hint=hint)
 
 
 def _what_is_wrong(cause: RootCauseEntry) -> str:
@@ -328,7 +350,7 @@ def _first_violation(rows: Sequence[RequirementEntry]) -> str:
 def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> Iterator[_Field]:
     row = compliance.requirement(cause.requirement)
     yield _Field(heading, [cause.observed], None, colour="red")
-    yield _Field("  also", [cause.also_text], None, _Priority.HIGH)
+    yield _also(cause, _Priority.HIGH)
     if {row.id, *cause.explains}.isdisjoint(compliance.gate.blocking):
         yield _Field("  violates", [f"{row.id}; {row.gate}"], None)
         yield _Field("  risk", [row.risk], None, _Priority.HIGH)
@@ -366,7 +388,7 @@ def _advice(cause: RootCauseEntry, priority: _Priority) -> _Field:
 def _advisory(compliance: Compliance, heading: str, cause: RootCauseEntry) -> Iterator[_Field]:
     row = compliance.requirement(cause.requirement)
     yield _Field(heading, [f"{row.id}: {_what_is_wrong(cause)}"], None, _Priority.NORMAL, "yellow")
-    yield _Field("  also", [cause.also_text], None, _Priority.NORMAL)
+    yield _also(cause, _Priority.NORMAL)
     if row.mark == "undecided":
         yield _Field("  gate", [row.gate], 2, _Priority.HIGH)
     yield _Field("  risk", [row.risk], None, _Priority.NORMAL)

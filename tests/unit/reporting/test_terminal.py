@@ -57,6 +57,14 @@ def test_a_failed_run_shows_each_sentence_whole_and_leaves_its_notes_to_the_repo
     assert (screen.count(update["figure"]), "from probes" in screen) == (len(answers), False)
 
 
+@pytest.mark.parametrize(("remedy_rows", "text"), [(1, "expired also at b; at c"), (20, "expired (and 2 more)")])
+def test_further_findings_are_counted_if_there_is_no_room_to_name_them(tmp_path, remedy_rows, text):
+    compliance = finished_run(tmp_path, {"SEC-TLS-012": "expired"}).compliance
+    update = {"observed": "a: expired", "also": ("at b", "at c"), "remedy": "ten words " * 10 * remedy_rows}
+    compliance = compliance.model_copy(update={"root_cause": compliance.root_cause.model_copy(update=update)})
+    assert f"Root cause a: {text} violates" in words(format_summary(compliance, "report", "", 120, plain))
+
+
 def test_a_run_that_fails_without_a_failing_requirement_keeps_the_notes(tmp_path):
     compliance = finished_run(tmp_path).compliance
     waived = compliance.answers[0].model_copy(update={"answer": Answer.PARTLY, "notes": ("waived",)})
