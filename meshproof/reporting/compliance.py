@@ -450,6 +450,7 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
 def _describe_others(findings: Sequence[Finding]) -> list[str]:
     """Name each finding but the first: by its subject or, if that is the same, by what was observed."""
     first, *others = findings
+    others.sort(key=lambda finding: finding.subject != first.subject)  # after "at X", a text would seem to be about X
     texts = (finding.observed if finding.subject == first.subject else f"at {finding.subject}" for finding in others)
     return [text for text in dict.fromkeys(texts) if text != first.observed]
 
