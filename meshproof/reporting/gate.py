@@ -310,8 +310,8 @@ class Gate:
         total = f"{len(rows)} {'selected requirements' if self.filters else 'requirements'}"
         if violated := sum(map(self._is_failure, rows)):
             parts = [f"{violated} of {total} violated"]
-        elif undecided := sum(map(self.blocks, rows)):
-            parts = [f"{undecided} of {total} could not be verified"]
+        elif undecided := sum(map(self.blocks, rows)):  # others may be unverified too, without failing the gate
+            parts = [f"{undecided} of {total} could not be verified", f"{self.verified} met"]
         else:
             unmet = [row for row in rows if row.verdict is not Outcome.MET]
             labels = format_labels(label_verdict(row.verdict, self.marks_of(row)) for row in unmet)

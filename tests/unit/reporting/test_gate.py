@@ -51,3 +51,13 @@ def test_the_reason_with_the_most_prerequisites_is_reported():
     selected = [SelectedCheck(check.nodeid, TWO_REGIONS, True) for check in checks]
     results = aggregate_results(load_catalogue(), selected, checks, lost={}, fleet=None, narrowed=False)
     assert results.row(TWO_REGIONS).reason == "needs x and y"
+
+
+@pytest.mark.parametrize(
+    ("outcome", "words"), [(Outcome.VIOLATED, "violated"), (Outcome.INCONCLUSIVE, "could not be verified, 1 met")]
+)
+def test_a_failed_run_counts_what_fails_the_gate_and_does_not_suggest_that_the_rest_is_verified(outcome, words):
+    outcomes = {"NET-ADDR-001": Outcome.MET, "NET-ADDR-002": outcome, TWO_REGIONS: Outcome.NOT_TESTED}
+    rows = tuple(RequirementResult(load_catalogue().get(name), verdict, "") for name, verdict in outcomes.items())
+    gate = Gate(RunResults(rows), "must", GateScope(exclude=("DB-SURV",)), (), date.min)
+    assert gate.coverage == f"1 of 3 requirements {words}"
