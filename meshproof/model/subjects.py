@@ -81,6 +81,9 @@ class Location:
         return self.is_link or bool(self.places and self.targets)
 
 
+_ANYWHERE = Location()
+
+
 class Subject(str):
     """The subject of a finding: a text that also knows the places it is about. It compares and is stored as text."""
 
@@ -182,4 +185,4 @@ def extend_location(subject: str, *about: object) -> Subject:
 
 def locate(subject: object) -> Location:
     """Return the location of a subject. Plain text has no places, and so can concern any."""
-    return subject.location if isinstance(subject, Subject) else Location()
+    return subject.location if isinstance(subject, Subject) else _ANYWHERE

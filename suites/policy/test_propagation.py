@@ -38,7 +38,7 @@ from meshproof.analysis.policy.conformance.observed import (
     resolve_trials,
     role_of,
 )
-from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
+from meshproof.analysis.policy.conformance.predicted import PolicyPredictor, shared_predictor
 from meshproof.model import disruption
 from meshproof.model.facts import Enforcement, PeerKind, Policies, PolicyRemoval, ProbeMode
 from meshproof.model.formatting import format_list, grouped
@@ -81,7 +81,7 @@ def test_pods_without_a_role_connect(plan: Plan, policies: Policies, enforcement
 @requirement("NET-POL-015", needs=["policy"], predicted_skip=skips.no_usable_test_pods)
 def test_policy_applies_to_changed_pods(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that policy applies to new connections to a new or relabelled pod (NET-POL-015)."""
-    predictor = PolicyPredictor(plan, policies, enforcement.participants)
+    predictor = shared_predictor(policies, plan, enforcement.participants)
     expected = "policy applies to new connections to a new pod, and to one whose labels change"
     unused = {gap.region: gap.error for gap in unused_test_pods(enforcement)}
     if len(unused) == len(plan.regions):

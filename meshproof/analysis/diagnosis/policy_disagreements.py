@@ -9,7 +9,7 @@ from meshproof.analysis.policy.conformance.observed import (
     WorkingPaths,
     describe_participant,
 )
-from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
+from meshproof.analysis.policy.conformance.predicted import PolicyPredictor, shared_predictor
 from meshproof.model.facts import Enforcement, PeerKind, Policies
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan
@@ -21,7 +21,7 @@ def find_disagreements(plan: Plan, policies: Policies, enforcement: Enforcement)
     An allowed flow that fails counts only if other traffic passes between the same nodes. A denied flow that succeeds
     always counts.
     """
-    predicted = PolicyPredictor(plan, policies, enforcement.participants)
+    predicted = shared_predictor(policies, plan, enforcement.participants)
     flows = [flow for flow in observed_flows(enforcement) if _is_comparable(flow)]
     paths = WorkingPaths(flows)
     conclusive = [flow for flow in flows if _is_conclusive(flow, paths)]

@@ -48,6 +48,8 @@ class Evaluator:
     def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
         """Evaluate one direction. The result is unresolved if a policy of an unmodelled kind may apply."""
         decision = self.engine.decide_direction(flow, direction)
+        if not self.snapshot.unmodelled:
+            return decision
         unmodelled = next(unmodelled_policies(self.snapshot, flow.subject(direction), direction), None)
         return replace(decision, unresolved=str(unmodelled)) if unmodelled else decision
 

@@ -31,6 +31,7 @@ from meshproof.analysis.policy.model import (
     UnmodelledPolicy,
 )
 from meshproof.analysis.policy.settings import read_options, unsupported_by_calico, why_ignored
+from meshproof.model.cache import cached_on_facts
 from meshproof.model.facts import Policies, PolicyEndpoint, PolicyService
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import Cni, Plan
@@ -136,6 +137,7 @@ def _as_mapping(value: Any) -> Mapping[str, Any]:
     return value if isinstance(value, Mapping) else {}
 
 
+@cached_on_facts
 def snapshot_of(policies: Policies, plan: Plan) -> PolicySnapshot:
     """Build a `PolicySnapshot` from observed facts. Clusters are named after regions."""
     engine = ENGINES.get(plan.cni) or _running_engine(policies, plan)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import lru_cache
@@ -36,7 +36,7 @@ class IntervalSet:
         return bool(self.intervals)
 
     def __contains__(self, number: int) -> bool:
-        after = bisect_right(self.intervals, number, key=lambda interval: interval[0])
+        after = bisect_left(self.intervals, (number + 1,))  # the first interval that starts above the number
         return after > 0 and number <= self.intervals[after - 1][1]
 
     def __len__(self) -> int:

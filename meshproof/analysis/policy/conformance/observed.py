@@ -8,6 +8,7 @@ from functools import cached_property
 from meshproof.analysis.formation.members import database_of, planned_members
 from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.policy.model import Endpoint, EndpointKind
+from meshproof.model.cache import cached_on_facts
 from meshproof.model.facts import FlowTrial, Participant, PeerKind, Policies, PolicyEndpoint, ProbeMode, ProbeOutcome
 from meshproof.model.plan import DATABASE, ExternalFlow, Plan, PolicyPlan
 from meshproof.model.subjects import NodeRef, PodRef, RegionRef, Subject
@@ -115,6 +116,7 @@ def role_of(participant: Participant) -> str:
     return participant.role if participant.kind in (PeerKind.ROLE, PeerKind.MEMBER) else ""
 
 
+@cached_on_facts
 def describe_participant(participant: Participant) -> str:
     """Describe a participant for a finding: "database pods of us-east-1", "database pods of us-east-1 (IPv6)"."""
     return _describe_kind(participant) + (" (IPv6)" if participant.family == 6 else "")

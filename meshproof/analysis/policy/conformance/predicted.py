@@ -175,9 +175,14 @@ class PolicyPredictor:
     def _as_read(self) -> PolicyPredictor:
         return PolicyPredictor(self.plan, self._policies, self._participants, probes_listed=False)
 
+    @cached_property
+    def _may_list_probes(self) -> bool:
+        """Whether a network set or a policy may enumerate the test pods."""
+        return bool(self._observed.network_sets) or self._snapshot.policies != self._observed.policies
+
     def _unlisted(self, flow: ObservedFlow) -> bool:
         """Return whether a probe's result is explained only by a network set that does not list the test pod."""
-        if not self._observed.network_sets and self._snapshot.policies == self._observed.policies:
+        if not self._may_list_probes:
             return False
         with_probes, as_read = self._predict(flow), self._as_read._predict(flow)
         if with_probes is None or as_read is None:

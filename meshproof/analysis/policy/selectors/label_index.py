@@ -46,9 +46,10 @@ class LabelIndex:
 
     def select(self, selector: Selector) -> int:
         """Return the bitset of matching objects."""
-        if selector not in self._cache:
-            self._cache[selector] = self._evaluate(selector)
-        return self._cache[selector]
+        selected = self._cache.get(selector)  # a single lookup, because hashing a selector visits all its terms
+        if selected is None:
+            selected = self._cache[selector] = self._evaluate(selector)
+        return selected
 
     def _evaluate(self, selector: Selector) -> int:
         match selector:
