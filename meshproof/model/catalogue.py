@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from contextlib import contextmanager
 from dataclasses import dataclass, field, fields, replace
 from enum import Enum
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import Any, TypeVar
@@ -277,10 +277,13 @@ class Catalogue:
         Raises:
             CatalogueError: the id is unknown. The message suggests the closest match.
         """
-        for candidate in self.requirements:
-            if candidate.id == requirement:
-                return candidate
+        if requirement in self._by_id:
+            return self._by_id[requirement]
         raise CatalogueError(f"there is no requirement {requirement}{did_you_mean(requirement, self._ids())}")
+
+    @cached_property
+    def _by_id(self) -> Mapping[str, Requirement]:
+        return {entry.id: entry for entry in self.requirements}
 
     def with_controls(self, entry: Requirement, outcomes: Mapping[str, Outcome]) -> Requirement:
         """Return the entry without the effects that need an implied failure mode which a run's outcomes rule out.

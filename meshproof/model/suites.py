@@ -76,7 +76,12 @@ def _read_built_in(path: Path) -> str:
 
 def suite_modules(pattern: str, requirement: str = "") -> Iterator[ModuleType]:
     """Import the files of all suites that match a glob pattern, and may name the requirement. Raises SuiteError."""
-    for folder in (*sorted(SUITES.glob("*/")), *added_suites()):
-        for path in sorted(folder.glob(pattern)):
-            if not requirement or may_name(path, requirement):
-                yield import_suite_module(path)
+    yield from map(import_suite_module, _built_in_files(pattern, requirement))
+    for folder in added_suites():
+        yield from map(import_suite_module, sorted(folder.glob(pattern)))
+
+
+@cache
+def _built_in_files(pattern: str, requirement: str) -> tuple[Path, ...]:
+    paths = sorted(SUITES.glob(f"*/{pattern}"))
+    return tuple(path for path in paths if not requirement or requirement in _read_built_in(path))

@@ -38,6 +38,7 @@ def _environment() -> "Environment":
         undefined=StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
+        optimized=False,  # constant folding costs more than it saves in a single rendering
     )
     environment.filters |= {"cell": _cell, "links": _links, "literal": _literal}
     return environment

@@ -5,6 +5,7 @@ import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import lru_cache
 
 SHELLS = ("sh", "bash", "dash", "ash")
 ENTRY_POINT_SHELL = "shell"
@@ -57,7 +58,7 @@ def split_commands(words: Sequence[str]) -> list[list[str]]:
         ValueError: a quote or substitution is unterminated.
     """
     script = _script(words)
-    return [list(words)] if script is None else list(_split(script))
+    return [list(words)] if script is None else [list(command) for command in _split_once(script)]
 
 
 def _script(words: Sequence[str]) -> str | None:
@@ -69,6 +70,12 @@ def _script(words: Sequence[str]) -> str | None:
         if word.startswith("-") and not word.startswith("--") and "c" in word:
             return words[index + 1] if index + 1 < len(words) else ""
     return None
+
+
+@lru_cache(maxsize=256)
+def _split_once(script: str) -> tuple[tuple[str, ...], ...]:
+    """Return the commands of a script. All pods of a StatefulSet have the same one, and they are read repeatedly."""
+    return tuple(map(tuple, _split(script)))
 
 
 def _split(script: str) -> Iterator[list[str]]:
