@@ -64,6 +64,7 @@ def preload():
     from tests import nested_runs
 
     nested_runs.preload()
+    fill_caches()
     metadata.distributions = nested_runs.plugin_distributions
     for name in (*pytest_plugins, "pdb"):
         import_module(name)
@@ -75,6 +76,23 @@ def preload():
     for kind in (Fleet, *(family.kind for family in families().values())):
         adapter(kind)
     gc.freeze()
+
+
+def fill_caches():
+    """Replay a recording, so that no run has to build the grammars, patterns and serializers that all of them use."""
+    from meshproof.model.section import adapter
+    from meshproof.model.verdict import Verdict
+    from meshproof.reporting.aggregation import CheckResult
+    from meshproof.reporting.loader import FinishedRun
+    from meshproof.reporting.writer import write_reports
+    from tests.cases.whole_replay import WholeReplay
+
+    for kind in (Verdict, CheckResult):
+        adapter(kind)
+    # A bug in a check or a report must fail the tests of that, and not every test that uses this server.
+    with suppress(Exception), TemporaryDirectory() as folder:
+        replay = WholeReplay(ROOT / "tests/cases/real_faults/calico-probes-peer-asn", Path(folder))
+        write_reports(FinishedRun(replay.run.folder, replay.compliance(with_database_state=True)))
 
 
 def serve(listener):

@@ -313,9 +313,13 @@ def observe_ports(database, recorded, probes, members):
         attempts = (replace(attempt, rtt_us=attempt.rtt_us and 100, lost=0) for attempt in exchange.attempts)
         return replace(exchange, attempts=tuple(attempts))
 
+    def from_probe(exchange, probe):
+        return replace(exchange, pair=replace(exchange.pair, source=(probe.region, probe.node)))
+
     targets = [(pod, port) for pod, _ in members for port in database.ports]
-    results = map_concurrently(lambda probe: ports_observer._exchange_and_dial(None, probe, database, targets), probes)
-    exchanges = (without_timing(exchange) for _, of_probe in results for exchange in of_probe)
+    # All probe pods are this process, so that the others would repeat the same hundreds of TLS handshakes.
+    measured = list(map(without_timing, ports_observer._exchange_and_dial(None, probes[0], database, targets)))
+    exchanges = (from_probe(exchange, probe) for probe in probes for exchange in measured)
     return DatabasePorts(tuple(exchanges), samples=recorded.samples)
 
 
