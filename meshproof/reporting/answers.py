@@ -273,11 +273,12 @@ def _prerequisites(row: RequirementResult) -> int:
 def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
     source = basis.stated or next(iter(basis.undecided), None)
     answer, sentence = basis.answer, _sentence(basis, run)
-    notes = list(_notes(basis, run))
+    notes, step = list(_notes(basis, run)), _next_step(basis, run)
     if run.database and basis.question.name == SURVIVAL and basis.essential:
         answer, sentence = _answer_in_incident(basis, run.database, sentence)
         present = "" if run.has_failed else _lower_first(run.database.text)  # a failed run shows it separately
         notes = [present, "waived" if basis.waived else "", _stand_in_note(basis.question, run.stand_ins)]
+        step = step if basis.waived and not basis.undecided else ""  # an incident is no time to test an outage
     elif run.has_failed and basis.stated:
         sentence = _with_limits(sentence, basis, run)
     return AnswerEntry(
@@ -286,7 +287,7 @@ def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
         answer=answer,
         figure=sentence,
         notes=tuple(filter(None, notes)),
-        step=_next_step(basis, run),
+        step=step,
         requirement=source.requirement.id if source else None,
         unmet=tuple(row.requirement.id for row in (*basis.refuting, *basis.failed, *basis.waived, *basis.undecided)),
     )

@@ -323,7 +323,7 @@ def _causes(compliance: Compliance) -> Iterator[_Field]:
     for heading, cause in others[:1]:
         yield _Field(heading, [f"{cause.requirement}: {_what_is_wrong(cause)}"], None, priority, colour)
         yield _also(cause, _Priority.LOW)
-        yield _advice(cause, _Priority.LOW)
+        yield _advice(cause, _Priority.NORMAL)
     if rest := [cause.requirement for _, cause in others[1:]]:
         yield _Field("Other causes", [f"{format_list(rest)}; see the report"], 1, priority, colour)
     if violated:

@@ -101,6 +101,14 @@ def test_survival_says_whether_the_stand_in_works(lost, synchronous, word, patte
     pytest.LineMatcher([found.text]).fnmatch_lines([pattern])
 
 
+@pytest.mark.parametrize(("failure", "has_step"), [("", True), ("it could not be read again", False)])
+def test_no_outage_is_suggested_during_an_incident(failure, has_step):
+    facts = read_facts(facts_file(RECORDINGS / "aws-calico/facts", "database"), Database)
+    run = results(row("DB-SURV-001", Outcome.NOT_TESTED, "needs --allow-disruption"))
+    found = answer_questions(run, PLAN, database=PresentState(DatabaseState(PLAN, facts), failure))[4]
+    assert bool(found.step) is has_step
+
+
 @pytest.mark.parametrize(("identifier", "is_named"), [("NET-ADDR-013", True), ("NET-ROUTE-005", False)])
 def test_a_yes_names_the_node_that_was_not_probed(identifier, is_named):
     verdict = conclude(expected="", examined=1, gaps=(), violations=[Finding(NODE, "", "", layer=Layer.AVAILABILITY)])
