@@ -9,6 +9,7 @@ import json
 import re
 import shutil
 import subprocess
+import textwrap
 from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -32,6 +33,8 @@ _ANALYTICS = re.compile(r'<script async src="https://www\.googletagmanager\.com/
 _POLICY = """<meta http-equiv="Content-Security-Policy" content="default-src data: blob: 'unsafe-inline'">"""
 
 MAX_RUNS = 30
+MAX_TITLE = 400
+"""The most characters of what is broken in the title. The metadata has the whole text."""
 
 MIN_NODE_VERSION = 20
 _TIMEOUT_S = 600
@@ -59,11 +62,15 @@ def build_allure(run: FinishedRun) -> Path:
 def _configuration(compliance: Compliance) -> dict[str, Any]:
     # The result is in the title, because Allure shows 100% however many requirements are skipped.
     replay, result = " (replay)" if compliance.run.replay_of else "", compliance.gate.label
-    counts = compliance.gate.coverage
-    cause = f"; {compliance.cause_label.lower()} {compliance.root_cause.requirement}" if compliance.root_cause else ""
+    text = compliance.gate.coverage
+    if compliance.problems:  # they quote the clusters, and a title is no place for markup
+        problems = ". ".join(compliance.problems).replace("<", "\N{SINGLE LEFT-POINTING ANGLE QUOTATION MARK}")
+        text = f"{textwrap.shorten(problems, MAX_TITLE)}. {text}"
+    elif compliance.root_cause:
+        text += f"; {compliance.cause_label.lower()} {compliance.root_cause.requirement}"
     options = {"singleFile": True, "reportLanguage": "en", "groupBy": ["epic"], "defaultSortBy": "status,asc"}
     return {
-        "name": f"{compliance.environment.name}{replay} {result}: {counts}{cause}",
+        "name": f"{compliance.environment.name}{replay} {result}: {text}",
         "output": "report",
         "historyPath": "history.jsonl",
         "hideLabels": ["suite"],

@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import re
 import shutil
 import subprocess
 
@@ -201,6 +202,7 @@ def test_allure_page_is_complete_and_offline(run, tmp_path, monkeypatch):
     with chromium(tmp_path / "profile") as browser:
         browser.open(page)
         wait_for(browser, "NET-ADDR Addressing plan")
+        assert re.search(r"FAILED: .*img src.*203\.0\.113\.9", browser.evaluate("document.title"))
         files = "Object.entries(allureReportData).filter(([name]) => name.startsWith('data/test-results/'))"
         results = browser.evaluate(f"{files}.map(([, content]) => JSON.parse(atob(content)))")
         assert len(results) == len(load_run(run).compliance.requirements)
