@@ -72,7 +72,7 @@ def run(tmp_path_factory):
 @pytest.mark.parametrize(("lost", "accepted"), [(WEST, ()), (EAST, ()), (EAST, ("shop",))])
 def test_the_default_goal_is_a_no(run, lost, accepted):
     answer, code = run(IN_EAST, lost=lost, accepted=accepted)
-    assert (answer.answer, answer.step, code) == (Answer.NO, "fix DB-SURV-012, then run `meshproof run FILE`", 1)
+    assert (answer.answer, answer.requirement, code) == (Answer.NO, "DB-SURV-012", 1)
 
 
 @pytest.mark.parametrize(("lost", "accepted"), [(WEST, ()), (EAST, ("shop",))])
