@@ -14,7 +14,7 @@ from meshproof.model.availability import Down, Problem, State
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes.observers.observer import families
 from meshproof.storage.facts import read_facts, write_facts
-from tests.cases.real_faults.test_real_faults import replay
+from tests.cases.replays import replay_in_process
 
 HEALTHY = Path(__file__).parent / "real_faults/calico-probes-healthy"
 REGIONS = FIRST, SECOND, THIRD = "us-east-1", "us-east-2", "us-west-1"
@@ -23,7 +23,7 @@ ZONE = f"{THIRD}.svc.cluster.local"
 
 
 @pytest.fixture
-def run(tmp_path, fast_python):
+def run(tmp_path):
     """Return a function that replays the recording, with a function for each family to change, and for `fleet`."""
 
     def run(exit_code=1, **edits):
@@ -31,7 +31,7 @@ def run(tmp_path, fast_python):
         for name, edit in edits.items():
             path = folder / ("fleet.json" if name == "fleet" else f"facts/{name}.json.gz")
             write_facts(path, edit(read_facts(path, Fleet if name == "fleet" else families()[name].kind)))
-        return replay(folder, "", tmp_path / "reports", exit_code)
+        return replay_in_process(folder, tmp_path / "reports", exit_code)
 
     return run
 

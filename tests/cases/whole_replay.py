@@ -1,7 +1,7 @@
 """Replay a whole recording in this process, in a fraction of the time of a pytest session.
 
 This repeats what the plugins do with a check that only reads facts, and runs no disruptive one. It cannot differ
-from them unnoticed: `replay` in real_faults/test_real_faults.py runs the plugins, and must get the same stored causes.
+from them unnoticed: test_replays.py compares both.
 """
 
 from dataclasses import replace
@@ -87,8 +87,11 @@ class WholeReplay:
             raise RequirementInconclusive(denial)
         return verdict
 
-    def compliance(self, *, with_database_state=False):
-        """Return the content of compliance.json; by default, without the database's present state."""
+    def compliance(self, *, with_database_state=False, **fields):
+        """Return the content of compliance.json; by default, without the database's present state.
+
+        `fields` are further fields of the `Report`.
+        """
         plan, facts = self.fleet.plan, FactReader(self.run.facts)
         inventory = facts.read("inventory", Inventory) or Inventory((), (), ())
         losses = traced_losses((facts.read(TRACES, Traces) or Traces()).traces)
@@ -107,4 +110,4 @@ class WholeReplay:
         mandatory = (REQUIREMENT,) if self.unreachable else ()
         gate = Gate(results, "must", plan.scope, plan.waivers, self.run.started.date(), mandatory=mandatory)
         state = present_state(self.run, self.fleet, self.catalogue, results) if with_database_state else None
-        return build_compliance(Report(self.run, plan.name, self.fleet, gate, gate.exit_code, database=state))
+        return build_compliance(Report(self.run, plan.name, self.fleet, gate, gate.exit_code, database=state, **fields))

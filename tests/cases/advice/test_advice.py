@@ -14,7 +14,7 @@ from meshproof.model.fleet import Fleet
 from meshproof.model.plan import RouteReflectors
 from meshproof.probes.observers.observer import families
 from meshproof.storage.facts import read_facts, write_facts
-from tests.cases.real_faults.test_real_faults import replay
+from tests.cases.replays import replay_in_process, replay_with_pytest
 
 HERE = Path(__file__).parent
 HEALTHY = HERE.parent / "real_faults/calico-probes-healthy"
@@ -32,7 +32,9 @@ def run(tmp_path, fast_python):
         for family, edit in edits.items():
             path = folder / f"facts/{family}.json.gz"
             write_facts(path, edit(read_facts(path, families()[family].kind)))
-        return replay(folder, requirements, tmp_path / "reports", exit_code)
+        if requirements:
+            return replay_with_pytest(folder, requirements, tmp_path / "reports", exit_code)
+        return replay_in_process(folder, tmp_path / "reports", exit_code)
 
     return run
 
@@ -287,7 +289,7 @@ def test_working_reflectors_get_no_label_that_only_the_file_has(tmp_path, fast_p
     plan = replace(fleet.plan, regions=(replace(first, route_reflectors=RouteReflectors("rr=yes")), *others))
     write_facts(folder / "fleet.json", replace(fleet, plan=plan))
 
-    causes = failing_causes(replay(folder, "NET-ROUTE", tmp_path / "reports", 1))
+    causes = failing_causes(replay_with_pytest(folder, "NET-ROUTE", tmp_path / "reports", 1))
 
     assert [cause["fix"] for cause in causes] == [None]
     assert "`regions[].route_reflectors`" in causes[0]["remedy"]

@@ -14,7 +14,7 @@ from meshproof.model.facts import Crash, Crashes, Inventory, Workloads
 from meshproof.model.unreachable import UnreachableCluster
 from meshproof.reporting.database_state import TOLERATED
 from meshproof.storage.facts import facts_file, read_facts, write_facts
-from tests.cases.real_faults.test_real_faults import replay
+from tests.cases.replays import replay_in_process
 
 HERE = Path(__file__).parent
 HEALTHY = HERE.parent / "real_faults/calico-probes-healthy"
@@ -22,14 +22,14 @@ NO_RETURN = "a member that stops may not return"
 
 
 @pytest.fixture
-def answer(tmp_path, fast_python):
+def answer(tmp_path):
     """Return the word and "STATE | SENTENCE" for a recording, after edits of its folder facts/."""
 
     def answer(recording, *edits, exit_code=1):
         copy = shutil.copytree(recording, tmp_path / "recording", ignore=shutil.ignore_patterns("manifest.json"))
         for edit in edits:
             edit(copy / "facts")
-        report = replay(copy, "", tmp_path / "reports", exit_code)
+        report = replay_in_process(copy, tmp_path / "reports", exit_code)
         found = next(answer for answer in report["answers"] if answer["question"] == "survival")
         screen = " ".join(" ".join(report["screen"]).split())
         assert found["figure"] in screen, "it is never cut"

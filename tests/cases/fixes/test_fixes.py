@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from meshproof.model.advice import FixKind
-from tests.cases.real_faults.test_real_faults import replay
+from tests.cases.replays import replay_in_process
 from tests.paths import ROOT
 
 TRIALS = {path.parent: json.loads(path.read_text()) for path in sorted(Path(__file__).parent.glob("*/trial.json"))}
@@ -33,10 +33,10 @@ def test_the_manual_says_which_kinds_are_not_tried():
 
 
 @pytest.mark.parametrize("recording", TRIALS, ids=lambda path: path.name)
-def test_a_fix_is_printed_as_it_was_tried(recording, tmp_path, fast_python):
+def test_a_fix_is_printed_as_it_was_tried(recording, tmp_path):
     trial = TRIALS[recording]
 
-    report = replay(recording, "", tmp_path)
+    report = replay_in_process(recording, tmp_path)
 
     printed = [cause for cause in (report["root_cause"], *report["other_causes"]) if cause["fix"]]
     later = trial.get("precondition_added_later", "")

@@ -12,7 +12,7 @@ from meshproof.lab.faults.model import together
 from meshproof.lab.tools.cause_review import review_incident
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.reporting.database_state import TOLERATED
-from tests.cases.real_faults.test_real_faults import replay
+from tests.cases.replays import replay_in_process
 
 RECORDINGS = sorted(path.parent for path in Path(__file__).parent.glob("*/*/fleet.json"))
 
@@ -35,11 +35,11 @@ def faults_of(profile):
 
 
 @pytest.mark.parametrize("recording", RECORDINGS, ids=lambda path: f"{path.parent.name}/{path.name}")
-def test_the_causes_are_what_was_planted(recording, tmp_path, fast_python):
+def test_the_causes_are_what_was_planted(recording, tmp_path):
     fault = together(*(faults_of(recording.parent.name)[name] for name in recording.name.split("+")))
     exit_code = next((code for start, code in EXIT_CODES.items() if recording.name.startswith(start)), 1)
 
-    report = replay(recording, "", tmp_path, exit_code)
+    report = replay_in_process(recording, tmp_path, exit_code)
 
     assert review_incident(fault, report) == (True, []), "\n".join(report["screen"])
     assert not any(TOLERATED in answer["figure"].lower() for answer in report["answers"]), (

@@ -9,7 +9,7 @@ import pytest
 from meshproof.lab.faults.setup import missing_steps
 from meshproof.lab.tools.cause_review import review_setup
 from meshproof.lab.topology import TOPOLOGIES
-from tests.cases.real_faults.test_real_faults import replay
+from tests.cases.replays import replay_in_process
 
 RECORDINGS = sorted(path.parent for path in Path(__file__).parent.glob("*/*/fleet.json"))
 
@@ -26,10 +26,10 @@ def faults_of(profile):
 
 
 @pytest.mark.parametrize("recording", RECORDINGS, ids=lambda path: f"{path.parent.name}/{path.name}")
-def test_the_first_cause_is_the_missing_step(recording, tmp_path, fast_python):
+def test_the_first_cause_is_the_missing_step(recording, tmp_path):
     profile = recording.parent.name
 
-    report = replay(recording, "", tmp_path)
+    report = replay_in_process(recording, tmp_path)
 
     assert review_setup(faults_of(profile)[recording.name], report) == (True, []), "\n".join(report["screen"])
     causes = [report["root_cause"], *report["other_causes"]]
@@ -53,9 +53,9 @@ def test_the_first_cause_is_the_missing_step(recording, tmp_path, fast_python):
         ),
     ],
 )
-def test_unconnected_clusters_get_their_steps_in_order(recording, steps, remedy, tmp_path, fast_python):
+def test_unconnected_clusters_get_their_steps_in_order(recording, steps, remedy, tmp_path):
     """All of Calico's mesh and DNS steps were undone. The second run follows the commands of the first."""
-    report = replay(Path(__file__).with_name(recording), "", tmp_path)
+    report = replay_in_process(Path(__file__).with_name(recording), tmp_path)
 
     assert [cause["step"] for cause in (report["root_cause"], *report["other_causes"])] == steps
     assert report["root_cause"]["remedy"].startswith(remedy)

@@ -10,7 +10,8 @@ from meshproof.model.facts import Tls
 from meshproof.reporting.html.page import EVALUATED_BY, render_html
 from meshproof.storage.facts import read_facts
 from tests.browser import chromium
-from tests.cases.real_faults.test_real_faults import replay
+from tests.cases.replays import replay_in_process
+from tests.paths import ROOT
 from tests.unit.analysis.survival.outage_samples import outage
 from tests.unit.reporting.html_samples import PLAN, RECORDINGS, finished_run, probe_matrix
 
@@ -71,8 +72,8 @@ def test_green_first_screen_has_the_key_figures_and_healthy_matrices_are_collaps
     assert (len(browser.texts("#matrices summary .ok")), browser.texts(".matrix")) == (4, [])
 
 
-def test_a_passing_default_run_shows_its_answers_figures_and_topology(browser, tmp_path, fast_python):
-    replay("calico-probes-healthy", "", tmp_path, exit_code=0)
+def test_a_passing_default_run_shows_its_answers_figures_and_topology(browser, tmp_path):
+    replay_in_process(ROOT / "tests/cases/real_faults/calico-probes-healthy", tmp_path, exit_code=0)
     browser.open(tmp_path / "latest/compliance.html", 1300, 900)
     for part in ("#answers", "#figures", "#topology"):
         assert browser.evaluate(f"document.querySelector('{part}').getBoundingClientRect().bottom <= innerHeight")

@@ -11,7 +11,7 @@ from meshproof.lab.tools.draw import draw
 from meshproof.lab.tools.properties import Trial, broken_properties
 from meshproof.reporting.model import Answer, Compliance
 from tests.cases.incidents.test_incidents import RECORDINGS
-from tests.cases.real_faults.test_real_faults import replay
+from tests.cases.replays import replay_in_process
 
 NAMES = [f"{region}.{name}" for region in "ab" for name in "wxyz"]
 HEALTHY = LabHealth(traffic=True, dns=True, members=3, silent_clusters=(), is_observable=True, is_ready=True)
@@ -38,7 +38,7 @@ def test_a_pair_has_harmful_failures_of_different_regions():
 @pytest.fixture(scope="module")
 def trial(tmp_path_factory):
     recording = next(path for path in RECORDINGS if path.match("aws-calico/down-kubelet-hangs"))
-    report = Compliance.model_validate(replay(recording, "", tmp_path_factory.mktemp("replay"), 1))
+    report = Compliance.model_validate(replay_in_process(recording, tmp_path_factory.mktemp("replay"), 1))
     health = replace(UNREADY, members=2)
     return Trial([KUBELET], UNREADY, health, report, members=3)
 
