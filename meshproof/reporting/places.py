@@ -98,7 +98,7 @@ def describe_partition(regions: Sequence[str], results: Mapping[RegionPair, Coll
     if not cut:
         return ""
     if cut == pairs:
-        return f"No pod of {' or '.join(regions)} reaches another cluster"
+        return f"No pod of {', '.join(regions[:-1])} or {regions[-1]} reaches another cluster"
     others = [results.get(pair, ()) for pair in pairs if pair not in cut]
     sentence = _describe_cut(regions, cut)
     if not all(map(all, others)):

@@ -262,7 +262,7 @@ def _closing_fields(compliance: Compliance) -> Iterator[_Field]:
     yield _waivers(compliance)
     yield _Field("Warning", [compliance.gate.warning], 2, _Priority.NORMAL, "yellow")
     if compliance.drift:
-        yield _Field("Drift", [compliance.drift.summary], 1, _Priority.LOW)
+        yield _Field("Drift", [compliance.drift.summary], None, _Priority.LOW)
     if compliance.run.left_behind:
         yield _Field("Left behind", compliance.run.left_behind, 0, colour="yellow")
     elif compliance.gate.result == "INTERRUPTED":
@@ -324,10 +324,17 @@ def _causes(compliance: Compliance) -> Iterator[_Field]:
         yield _Field(heading, [f"{cause.requirement}: {_what_is_wrong(cause)}"], None, priority, colour)
         yield _also(cause, _Priority.LOW)
         yield _advice(cause, _Priority.NORMAL)
-    if rest := [cause.requirement for _, cause in others[1:]]:
-        yield _Field("Other causes", [f"{format_list(rest)}; see the report"], 1, priority, colour)
+    if rest := [_short_name(cause) for _, cause in others[1:]]:
+        yield _Field("Other causes", [f"{format_list(rest)}; see the report"], None, priority, colour)
     if violated:
         yield _Field(also, [_first_violation(violated)], None, priority, colour)
+
+
+def _short_name(cause: RootCauseEntry) -> str:
+    """Return the step of the set-up that an object shows to be wrong, or else the requirement and its first subject."""
+    if cause.step and not cause.is_inferred:
+        return cause.step.value
+    return " at ".join((cause.requirement, *cause.where[:1]))
 
 
 def _also(cause: RootCauseEntry, priority: _Priority) -> _Field:

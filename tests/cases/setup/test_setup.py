@@ -59,3 +59,12 @@ def test_unconnected_clusters_get_their_steps_in_order(recording, steps, remedy,
 
     assert [cause["step"] for cause in (report["root_cause"], *report["other_causes"])] == steps
     assert report["root_cause"]["remedy"].startswith(remedy)
+
+
+def test_the_screen_names_the_steps_of_the_later_causes(tmp_path):
+    screen = replay_in_process(Path(__file__).with_name("from-nothing-1"), tmp_path)["screen"]
+
+    assert any(line.endswith("No pod of us-east-1, us-east-2 or us-west-1 reaches another cluster") for line in screen)
+    assert (
+        "Other causes  IPPools for remote CIDRs, firewall for the tunnel and DNS forwarding; see the report" in screen
+    )
