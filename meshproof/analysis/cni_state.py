@@ -41,7 +41,7 @@ def ready_remotes(remotes: Iterable[RemoteCluster], region: str, node: str) -> f
 
 
 def supports_global_services(federation: Federation) -> bool:
-    """Return whether any cluster populates global Services; Calico Enterprise's controller is optional."""
+    """Return whether any cluster adds remote backends to global Services; True if that was not observed."""
     if federation.without_agents or not federation.balance:
         return True
     return any(trial.known for trial in federation.balance)

@@ -10,7 +10,7 @@ from meshproof.logs import log
 
 
 class WatchedCommand:
-    """Runs `arguments`, which may be empty. They are never logged, because they can hold credentials.
+    """Runs the user's command, if any, during a watch. `arguments` are never logged: they can hold credentials.
 
     Attributes:
         interrupted: whether a signal has arrived.

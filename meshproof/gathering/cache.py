@@ -229,7 +229,7 @@ def covers_nodes(fixtures: Collection[str]) -> bool:
 
 
 class Prefetch:
-    """One thread per family, which waits for the families that must precede it.
+    """Gathers fact families in the background, one thread each. A thread waits for the families that precede it.
 
     The constructor takes the lock of every family, so a check in any process waits instead of gathering. It also takes
     the environment's lease until the last family is done, which defers disruptive checks.

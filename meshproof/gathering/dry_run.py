@@ -109,7 +109,7 @@ def _resources(pod: KubeObject, key: str) -> Mapping[str, str]:
 
 
 def _check_cpu_limit(planned: KubeObject, admitted: KubeObject) -> Iterator[Diagnostic]:
-    """Yield an error if admission lowered a pod's CPU limit too far. A limit that the file sets is accepted."""
+    """Yield an error if admission lowered a pod's CPU limit below both `MIN_CPU_LIMIT` and the configured limit."""
     limit, chosen = (_resources(pod, "limits").get("cpu") for pod in (admitted, planned))
     if limit and parse_quantity(limit) < min(MIN_CPU_LIMIT, parse_quantity(chosen) if chosen else MIN_CPU_LIMIT):
         yield Diagnostic(

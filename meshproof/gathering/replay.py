@@ -103,7 +103,7 @@ class Recording:
         """Do nothing: a recording is static."""
 
     def probe_denial(self, run: Run, fleet: Fleet) -> str:
-        """Return the policy that denied the clients, and the remedy, if the file had put them in another namespace."""
+        """Return the policy that denied the clients, and the remedy, if they were configured in another namespace."""
         return self._client_denial
 
     @cached_property

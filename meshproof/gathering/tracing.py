@@ -107,7 +107,7 @@ def choose_flows(flows: Iterable[TracedFlow]) -> list[TracedFlow]:
 
 
 class _Tracing:
-    """Fills in `traces` and `gaps`, which can be read at any time."""
+    """Traces the failed flows of violated checks into `traces` and `gaps`, which can be read at any time."""
 
     def __init__(self, run: Run, clusters: Clusters, probe_set: ProbeSet, checks: Sequence[ViolatedCheck]) -> None:
         self._run, self._clusters, self._probe_set, self._checks = run, clusters, probe_set, checks

@@ -115,7 +115,7 @@ class CredentialSource:
         return Credential(_checked_token(self._token), key_pair)
 
     def _read_token_file(self) -> None:
-        """Keep the last token while the file is missing or empty: it is being replaced."""
+        """Reload the token from the kubeconfig's `tokenFile`. Keep the last token while that is missing or empty."""
         try:
             self._token = register(file_or_data("tokenFile", self._user.token_file).strip()) or self._token
         except KubeconfigError:

@@ -62,7 +62,7 @@ def _job_name(run: str) -> str:
 
 
 def _ensure(cluster: Cluster, collection: str, manifest: KubeObject) -> KubeObject:
-    """Return an owner reference to the object, which any process of the run may be the first to create."""
+    """Create the object unless it exists, and return an owner reference to it."""
     name = manifest["metadata"]["name"]
 
     def stored() -> KubeObject:

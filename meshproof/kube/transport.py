@@ -270,7 +270,7 @@ def _base64(text: str) -> str:
 
 
 def _as_utf8(header: str) -> str:
-    """Make a header, which Python encodes as Latin-1, go out as UTF-8, as Go sends it."""
+    """Re-encode an HTTP header so that Python, which writes headers as Latin-1, sends its UTF-8 bytes."""
     return header.encode().decode("latin-1")
 
 

@@ -365,7 +365,7 @@ class RegionPlan(Section, kw_only=True):
 
     @property
     def node_counts(self) -> range:
-        """The numbers of nodes that the file names."""
+        """The allowed numbers of nodes: from `node_count` to `max_node_count`, if that is set."""
         return range(self.node_count, (self.max_node_count or self.node_count) + 1)
 
     @property

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def setting(description: str, *, default: Any = MISSING, name: str | None = None, example: Any = None) -> Any:
-    """Declare a key of the file.
+    """Declare a key of the environment file.
 
     Args:
         description: for the JSON schema and for error messages.
@@ -32,7 +32,7 @@ def setting(description: str, *, default: Any = MISSING, name: str | None = None
 
 
 def derived(*, default: Any, stored: bool = False) -> Any:
-    """Declare a field that follows from other parts of the file. Its type is annotated with `NotAKey`.
+    """Declare a field computed from other keys of the environment file. Its type is annotated with `NotAKey`.
 
     One that the stored plan cannot derive again is `stored` with it, and annotated with `NotInSchema`.
     """
@@ -51,11 +51,11 @@ class Section:
 
     @classmethod
     def parse(cls, data: object, folder: Path | None = None) -> Self:
-        """Validate data in the file's notation; relative paths start at `folder`. Raises pydantic.ValidationError."""
+        """Validate environment file data; relative paths start at `folder`. Raises pydantic.ValidationError."""
         return cast(Self, adapter(cast(type, cls)).validate_python(data, context=folder))
 
     def dump(self) -> dict[str, Any]:
-        """Return the keys that differ from their defaults, in the file's notation."""
+        """Return the keys that differ from their defaults, in the environment file's notation."""
         return dict(adapter(cast(type, type(self))).dump_python(self, mode="json", exclude_defaults=True))
 
     def _fill(self, **values: object) -> None:
@@ -64,7 +64,7 @@ class Section:
 
 
 def keys(section: Any) -> dict[str, Field[Any]]:
-    """Return a section's fields by their names in the file."""
+    """Return a section's fields by their names in the environment file."""
     return {
         member.metadata.get("alias") or member.name: member
         for member in fields(section)
@@ -90,7 +90,7 @@ class InvalidValueError(ValueError):
 
 @dataclass(frozen=True, eq=False)
 class Notation:
-    """Annotates a type with the way in which the file writes it.
+    """Annotates a type with the way in which the environment file writes it.
 
     Attributes:
         parse: converts the file's value, or raises InvalidValueError.
@@ -119,7 +119,7 @@ class Notation:
 
 @dataclass(frozen=True)
 class FromMapping:
-    """Annotates a tuple that the file writes as a mapping, which could not be hashed.
+    """Annotates a tuple that the environment file writes as a mapping, which could not be hashed.
 
     The items are (key, value) pairs; or with `named`, the values with the key as their `name`.
     """

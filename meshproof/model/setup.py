@@ -36,7 +36,7 @@ class SetupStep(str, Enum):
 
     @property
     def shares_identities(self) -> bool:
-        """Whether the step is one of Cluster Mesh, without which policy does not know new remote pods."""
+        """Whether the step sets up Cluster Mesh, which network policy needs to identify pods of other clusters."""
         return SetupStep.CLUSTER_IDS.position <= self.position <= SetupStep.MESH_CONNECTIONS.position
 
 

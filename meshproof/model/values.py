@@ -89,7 +89,7 @@ def _parse_address(value: Any) -> IPv4Address:
 
 
 def parse_duration(value: Any) -> timedelta:
-    """Parse the file's notation, such as 1m30s. Raises InvalidValueError."""
+    """Parse the environment file's notation, such as 1m30s. Raises InvalidValueError."""
     if isinstance(value, int | float) and not isinstance(value, bool):
         raise InvalidValueError("has no unit", f"a number with ms, s, m, h or d, like {value}s")
     if not isinstance(value, str) or not re.fullmatch(_DURATION, value):
@@ -106,7 +106,7 @@ def parse_duration(value: Any) -> timedelta:
 
 
 def serialize_duration(value: timedelta) -> str:
-    """Format a duration in the file's notation: 30s, 2ms, 7d."""
+    """Format a duration in the environment file's notation: 30s, 2ms, 7d."""
     if value % timedelta(days=1) == timedelta():
         return f"{value.days}d"
     milliseconds = value / timedelta(milliseconds=1)
@@ -172,7 +172,7 @@ def _parse_host_port(value: Any) -> tuple[str, int]:
 
 
 def serialize_port_range(value: tuple[int, int]) -> int | str:
-    """Format (first, last) in the file's notation: 22, "30000-32767"."""
+    """Format (first, last) in the environment file's notation: 22, "30000-32767"."""
     first, last = value
     return first if first == last else f"{first}-{last}"
 

@@ -131,7 +131,7 @@ def _job_lines(cron_job: RunCronJob, fleet: Fleet, inventory: Inventory) -> list
 
 
 def _upgrade_lines(upgrade: CiliumUpgrade, fleet: Fleet, inventory: Inventory) -> list[str]:
-    """Return the lines for Helm. Without `--version`, it would also upgrade Cilium to the newest release."""
+    """Return the shell commands that change Cilium's Helm values and keep its installed version."""
     helm = shlex.join([*_client("helm", fleet, inventory, upgrade.region), "-n", upgrade.namespace])
     lines = [f"version=$({helm} get metadata cilium -o yaml | sed -n 's/^version: //p')"]
     words = [f'{helm} upgrade cilium cilium/cilium --version "${{version:?}}" --reuse-values']
@@ -150,7 +150,7 @@ def _can_connect(connect: MeshConnect, fleet: Fleet, inventory: Inventory) -> bo
 
 
 def _connect_line(connect: MeshConnect, fleet: Fleet, inventory: Inventory) -> str:
-    """Return the line for Cilium's CLI."""
+    """Return the `cilium clustermesh connect` shell command that connects two clusters."""
     words = ["cilium"]
     local, remote = (fleet.cluster(region).context for region in regions_of(connect))
     if lab := _lab_name(inventory):

@@ -123,7 +123,7 @@ def _plain(text: str, **_styles: bool) -> str:
 
 
 def _make_room(screen: _Screen, fields: Sequence[_Field]) -> _Screen:
-    """Shorten one yes after another to its notes, which limit its claim, until the fields fit."""
+    """Remove the figure from one "yes" answer with notes after another, until the fields fit on the screen."""
     for answer in sorted(screen.answers, key=lambda entry: entry.question == SURVIVAL):
         if screen.has_room(fields):
             break

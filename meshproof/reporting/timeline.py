@@ -62,7 +62,7 @@ def draw_timeline(plan: Plan, outage: Outage) -> str:
 
 
 class _Timeline:
-    """Lanes on one pair of axes, which renders faster than subplots. The y axis counts text lines from the top."""
+    """The timeline chart of an outage, with all lanes on one pair of axes. The y axis counts text lines downward."""
 
     def __init__(self, outage: Outage) -> None:
         self.outage = outage

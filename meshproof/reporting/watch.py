@@ -35,7 +35,7 @@ def write_records(run: Run, fleet: Fleet, records: Sequence[Outage]) -> tuple[Ev
 def watch_gate(
     run: Run, fleet: Fleet, catalogue: Catalogue, verdicts: Mapping[str, Verdict], evidence: tuple[EvidenceRecord, ...]
 ) -> Gate:
-    """Return the gate over exactly the requirements in `verdicts`, with the file's waivers for them."""
+    """Return the gate over exactly the requirements in `verdicts`, with the environment file's waivers for them."""
     today = run.started.date()
     waivers = tuple(waiver for waiver in fleet.plan.waivers if waiver.requirement in verdicts)
     checks = []

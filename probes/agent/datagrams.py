@@ -176,7 +176,7 @@ class DatagramBatch(Batch):
                 )
 
     def on_too_large(self, quoted: bytes, address: Any, icmp_error: IcmpError) -> None:
-        """Handle "fragmentation needed", which only PMTU probes expect."""
+        """Handle an ICMP "fragmentation needed" error. Does nothing by default; path MTU probes override it."""
 
     def find_pending(self, address: Any) -> int | None:
         """Find a pending probe by address and port, for ICMP errors that quote too few bytes."""

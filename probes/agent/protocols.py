@@ -8,7 +8,7 @@ from meshproof.probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN
 
 
 class Exchange:
-    """An exchange on an established connection. With `resets`, a successful one is closed with RST."""
+    """Base class for what a probe sends and expects once connected. With `resets`, success closes with RST."""
 
     sends_first = False
     resets = False

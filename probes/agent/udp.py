@@ -16,7 +16,7 @@ class UdpBatch(DatagramBatch):
     """UDP probes of an agent's listener."""
 
     def build(self, index: int, attempt: int) -> bytes:
-        """Return the payload, which needs no header."""
+        """Return the UDP payload of one probe attempt."""
         return self.body(index, attempt)
 
     def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:

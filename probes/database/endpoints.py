@@ -47,7 +47,7 @@ def find_silent(
 
 
 def _endpoints(fleet: Fleet, members: Sequence[PlannedMember], region: str) -> Iterator[Endpoint]:
-    """Yield the endpoints that the adapters connect to from a region, as far as the file opens them."""
+    """Yield the endpoints that the adapters connect to from a region, as far as the environment file opens them."""
     database = database_of(fleet.plan)
     if may_log_in(fleet, region, region):
         yield region, f"{database.public_service_in(region)}.{zone_of(fleet.plan, region)}", database.sql_port

@@ -51,7 +51,7 @@ def workload_timeout(plan: Plan, engine: str) -> timedelta:
 
 @dataclass(frozen=True)
 class EngineTimings:
-    """The engine's expected timings. Scenarios derive timeouts from them; verdicts do not depend on them.
+    """The database engine's expected timings. Scenarios derive timeouts from them; verdicts do not depend on them.
 
     Attributes:
         failover: the longest unavailability after the loss of a region.
@@ -103,7 +103,7 @@ class DatabaseAdapter(Protocol):
 
     @property
     def limits(self) -> EngineTimings:
-        """The engine's expected timings."""
+        """The database engine's expected timings."""
 
     def observe(
         self, condition: DatabaseCondition = HEALTHY, list_pods: Callable[[], PodListing] = PodListing
@@ -164,7 +164,7 @@ class DatabaseAdapter(Protocol):
         """Return whether the database's health shows a `DatabaseState.fault`, as opposed to none or a refusal."""
 
     def read_load(self) -> Sequence[NodeLoad]:
-        """Return the load of each live node, if the engine spreads its load. Raises DatabaseError if one is unknown."""
+        """Return each live node's load, if the database spreads its load. Raises DatabaseError if one is unknown."""
 
     def primary_region(self) -> str:
         """Return the region of the primary or of the workload's leaseholders; "" if unknown."""
@@ -173,7 +173,7 @@ class DatabaseAdapter(Protocol):
         """Sample the readiness of a region's pods from inside that region; nothing if their HTTP port is closed."""
 
     def sample_ranges(self, region: str) -> Sequence[RangeSample]:
-        """Sample the nodes' gauges from inside a region, if the engine has ranges. Raises DatabaseError."""
+        """Read the nodes' replication metrics from a region, if the database has ranges. Raises DatabaseError."""
 
     def close(self) -> None:
         """Close all connections and tunnels."""

@@ -82,7 +82,7 @@ class Batch(Generic[Item, Result]):
 
 
 class MeasurementCache:
-    """The measurements of one fact family, which depends on `dependency`. Without that, nothing is kept."""
+    """Keeps the measurements of one fact family for reuse. Without a `dependency`, nothing is kept."""
 
     def __init__(self, dependency: Dependency | None = None) -> None:
         self._dependency = dependency

@@ -147,7 +147,7 @@ def installed_name(installation: str, name: str) -> str:
 
 
 def own_priority_class(fleet: Fleet) -> str:
-    """Return the name of the PriorityClass that probe pods have unless the file names another."""
+    """Return the name of the PriorityClass that probe pods have unless the environment file names another."""
     return installed_name(fleet.probe_namespace, "meshproof-probes")
 
 

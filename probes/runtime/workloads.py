@@ -125,7 +125,7 @@ def nodes_to_enter(fleet: Fleet, cluster: Cluster) -> set[str]:
 
 
 def client_role(fleet: Fleet) -> PolicyRole | None:
-    """Return the role as which probe pods connect to the database, if the file declares it."""
+    """Return the role as which probe pods connect to the database, if the environment file declares it."""
     roles = fleet.plan.policy.roles if fleet.plan.policy and fleet.plan.protects_database else ()
     return next((role for role in roles if role.name == CLIENT), None)
 

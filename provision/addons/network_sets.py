@@ -77,7 +77,7 @@ def network_sets(plan: Plan, remote: RegionPlan) -> dict[PolicyRole, Manifest]:
 
 
 def with_namespaces(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> PolicyPlan:
-    """Limit a role that names no namespace, which only the database's may do, to the region's database namespace.
+    """Return the policy intent with each role that names no namespace limited to the region's database namespace.
 
     Otherwise, anyone who can create a pod in any namespace could take a role by setting its label.
     """

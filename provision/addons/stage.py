@@ -51,7 +51,7 @@ _ENCAPSULATIONS = {
 
 
 def selected_addons(environment: Environment) -> list[Addon]:
-    """Return the add-ons that the file's sections imply and `addons.skip` does not list."""
+    """Return the add-ons that the environment file's sections imply and `addons.skip` does not list."""
     database = environment.database is not None and environment.database.engine == "cockroachdb"
     implied: dict[Addon, bool] = {
         "cni": environment.cni is not Cni.NATIVE,
@@ -210,7 +210,7 @@ def _check_nodes(selected: Sequence[Addon], cluster: AddonCluster) -> list[Clust
 
 
 def _certain_violations(environment: Environment) -> Iterator[tuple[str, str, str]]:
-    """Yield (requirement, cause, remedy) for each violation that follows from the file alone."""
+    """Yield (requirement, cause, remedy) for each violation that follows from the environment file alone."""
     selected, budgets, database = selected_addons(environment), environment.budgets, environment.database
     for region in environment.regions:
         if "cni" in selected and (len(region.route_reflector_nodes) or region.node_count) < RECOMMENDED_REFLECTORS:

@@ -164,7 +164,7 @@ def _load_region(plan: RegionPlan, responses: Mapping[str, Sequence[Json]]) -> _
 
 
 def _associated(associations: Sequence[Json], state: str = "AssociationState") -> list[Json]:
-    """Drop removed and failed associations, which AWS continues to list."""
+    """Return the CIDR block associations in the state "associated". AWS also lists removed and failed ones."""
     return [block for block in associations if block.get(state, {}).get("State", "associated") == "associated"]
 
 

@@ -155,7 +155,7 @@ def _not_one_of(value: Any, known: Sequence[str]) -> tuple[str, str]:
 
 
 def _without_tags(location: Location) -> Location:
-    """Drop the union's tag, which pydantic puts between "provider" and the key, and which is not in the file."""
+    """Return a validation error's location without the provider kind, which pydantic inserts after "provider"."""
     if len(location) > 1 and location[0] == "provider" and location[1] in PROVIDER_KINDS:
         return (location[0], *location[2:])
     return location

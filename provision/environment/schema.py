@@ -16,7 +16,7 @@ SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs/reference/environment.
 
 
 class _FileSchema(GenerateJsonSchema):
-    """Renders defaults in the file's notation."""
+    """Renders defaults in the environment file's notation."""
 
     def get_default_value(self, schema: Any) -> Any:
         """Omit the default of a section, whose keys have their own, and of an empty list or mapping."""

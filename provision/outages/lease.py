@@ -218,7 +218,7 @@ def rollbacks_in(lease: KubeObject, handle: ClusterHandle, *, expired: bool = Fa
 
 
 def deletion_command(handle: ClusterHandle) -> str:
-    """Return the command that drops all the records of a cluster."""
+    """Return the kubectl command that deletes a cluster's outage Lease, with the rollbacks recorded in it."""
     return f"kubectl --context {handle.context} -n {LEASE_NAMESPACE} delete lease {LEASE_NAME}"
 
 

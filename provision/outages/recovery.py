@@ -83,7 +83,7 @@ class _Record:
 
 
 class Recovery:
-    """Rolls back as much as it can. At the end of its `with` block, it waits for the pods and removes the records.
+    """Rolls back outages. At the end of its `with` block, it waits for the pods and deletes the rollback records.
 
     Args:
         fleet: the environment, which limits what a record may name. None if only this user's journals are read.
@@ -230,7 +230,7 @@ class Recovery:
         self._report(line)
 
     def _forget_restored(self) -> None:
-        """Wait for the restored pods, and only then remove the records, so that a second attempt sees a failure."""
+        """Wait for the restored pods, then delete their rollback records. If the wait fails, the record stays."""
         deadline = time.monotonic() + READY_TIMEOUT.total_seconds()
         for record in self._applied:
             with self.attempt(record.drop_command):

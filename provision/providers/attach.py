@@ -137,7 +137,7 @@ class AttachProvider:
 
 
 def planned_fleet(environment: Environment) -> Fleet:
-    """Return the fleet as the file describes it, without contacting a cluster."""
+    """Return the fleet as the environment file describes it, without contacting a cluster."""
     return Fleet(
         plan=environment.plan(),
         provider=environment.provider.kind,
@@ -158,7 +158,7 @@ def planned_fleet(environment: Environment) -> Fleet:
 
 
 def cluster_handles(environment: Environment, kubeconfig: Path | None = None) -> tuple[ClusterHandle, ...]:
-    """Return a handle per region. `kubeconfig` replaces those that the file names."""
+    """Return a handle per region. `kubeconfig` replaces those that the environment file names."""
     return tuple(
         ClusterHandle(
             region.name,
@@ -171,7 +171,7 @@ def cluster_handles(environment: Environment, kubeconfig: Path | None = None) ->
 
 
 def capabilities(environment: Environment) -> frozenset[Capability]:
-    """Return the capabilities that the file enables. Disruption can be enabled only on the command line."""
+    """Return the capabilities that the environment file enables. Disruption can be enabled only on the command line."""
     enabled = {
         Capability.FEDERATION: environment.cni_settings.federation or environment.cni is Cni.CILIUM_CLUSTERMESH,
         Capability.NODE_PROBES: environment.probes.host_network is not False,
@@ -222,7 +222,7 @@ def format_versions(versions: Mapping[str, str]) -> str:
 
 
 def require_declared_federation(environment: Environment, handles: Iterable[ClusterHandle]) -> None:
-    """Make the file state a federation that exists; otherwise its requirements would silently not apply.
+    """Require the environment file to set `cni.federation` if the clusters use Calico federation.
 
     Raises:
         ProvisionError: a cluster has RemoteClusterConfigurations and `cni.federation` is unset, or it is unreachable.

@@ -532,7 +532,7 @@ def _obstacles(inventory: Inventory) -> Iterator[Finding]:
 
 
 def _changed_counts(plan: Plan, inventory: Inventory) -> Iterator[str]:
-    """Yield a remark for each region without limits whose size differs from the file."""
+    """Yield a remark for each region without `max_node_count` whose number of nodes differs from `node_count`."""
     for region in plan.regions:
         count = sum(node.region == region.name for node in inventory.counted_nodes)
         if not region.max_node_count and count not in (0, region.node_count):

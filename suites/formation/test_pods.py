@@ -257,7 +257,7 @@ def _describe_dead_members(plan: Plan, database: Database, region: str) -> str:
 
 
 def _describe_new_size(plan: Plan, workloads: Workloads) -> str:
-    """Return a sentence with the line of the file that has the present size of all regions, after a space."""
+    """Return a space and a sentence with the environment file's line for the present replica counts."""
     database = database_of(plan)
     sizes = {
         region.name: _count_pods(plan, workloads, region.name)[2] or database.replicas_in(region.name)

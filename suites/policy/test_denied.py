@@ -194,13 +194,13 @@ def test_undeclared_egress_is_denied(plan: Plan, policies: Policies, enforcement
 
 
 def _is_open_to_pod_cidr(plan: Plan, source: str, target: str, port: int) -> bool:
-    """Return whether the file lets pods of one region reach the database of another by their address alone."""
+    """Return whether the environment file opens the target's database port to the source region's pod CIDR."""
     flows = (flow for flow in intent_of(plan).external_flows(target, ingress=True) if port in flow.ports)
     return any(overlaps(plan.region(source).pod_cidrs, cidr) for flow in flows for cidr in flow.cidrs)
 
 
 def _undeclared_flows(plan: Plan, enforcement: Enforcement) -> list[ObservedFlow]:
-    """Return the probed flows that the file does not declare.
+    """Return the probed flows that the environment file does not declare.
 
     A datagram to a real pod without a listener counts only if it passed, because it can show only that it was not
     denied.

@@ -173,7 +173,7 @@ def _with_pool_patch(finding: Finding, pool: AddressPool, spec: Spec) -> Finding
 
 
 def _suspect_file(finding: Finding, key: str) -> Finding:
-    """Advise comparing the file's `key` with the CIDR that the cluster has instead: either can be mistyped."""
+    """Return the finding with advice to compare `key` in the environment file with the cluster's actual CIDR."""
     text = f"Compare `regions[].{key}` in the environment file with the CIDR that the cluster has instead."
     return replace(finding, advice=NextCheck(text))
 

@@ -118,7 +118,7 @@ def _check_served_issuers(plan: Plan, tls: Tls) -> Verdict:
 def _foreign_issuer(
     plan: Plan, tls: Tls, pod: tuple[str, str], chain: Sequence[Certificate], *, is_trusted_elsewhere: bool
 ) -> Finding:
-    """Return the finding for a certificate from another CA, with a fix if other pods show that the file's is right."""
+    """Return the finding for a certificate from another CA, with a fix if other pods use the trusted CA."""
     trusted = _describe_bundle(tls.trusted_cas)
     finding = Finding(PodRef(*pod), trusted, f"certificate issued by another CA ({chain[-1].issuer})")
     if not is_trusted_elsewhere:

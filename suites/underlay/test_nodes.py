@@ -331,7 +331,7 @@ def _blame_dead_paths(
 
 
 def _needs_dead_paths(results: Mapping["_Connection", PairResult], dead: Collection[NodePair]) -> bool:
-    """Return whether each node whose NodePort fails has no pod traffic with a node of its cluster that answers."""
+    """Return whether some NodePorts fail, all on nodes cut off from a same-cluster node whose NodePort answers."""
     answering = {connection.target for connection, result in results.items() if result and result[0] in UNFILTERED}
     silent = {connection.target for connection in results} - answering
     return bool(silent) and all(

@@ -21,7 +21,7 @@ T = TypeVar("T", bound=Hashable)
 
 @dataclass(frozen=True)
 class AddedRegions:
-    """What the mesh has beyond the file.
+    """Evidence that the mesh has regions that the environment file does not list.
 
     Attributes:
         evidence: a clause.
@@ -36,7 +36,7 @@ class AddedRegions:
 
 @dataclass(frozen=True)
 class RemovedRegion:
-    """A region of the file that does not respond, and that the others no longer expect. `evidence` is a clause."""
+    """A declared region that does not respond, and that the others no longer expect. `evidence` is a clause."""
 
     region: str
     evidence: str
@@ -55,7 +55,7 @@ class MeshExtent:
     dns: Dns | None
 
     def added(self) -> AddedRegions | None:
-        """Return the evidence for regions that the file lacks, if there is any."""
+        """Return the evidence for regions that the environment file lacks, if there is any."""
         cidrs = self._unplanned_cidrs()
         if members := self._unplanned_members():
             return AddedRegions(f"the database has {members}", cidrs, has_members=True)

@@ -147,7 +147,7 @@ def host_of(address: str) -> str:
 
 
 def has_primary(database: Database) -> bool:
-    """Return whether the engine uses primary-standby replication."""
+    """Return whether the database engine uses primary-standby replication."""
     return database.engine == POSTGRESQL
 
 

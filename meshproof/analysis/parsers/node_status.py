@@ -49,7 +49,7 @@ def read_sessions(region: str, node: str, status: Mapping[str, Any]) -> list[Bgp
 
 
 def _read_clock(status: Mapping[str, Any]) -> DaemonClock | None:
-    """BIRD prints local time, which in Calico's image is UTC."""
+    """Return BIRD's current and boot time from a CalicoNodeStatus, both taken as UTC; None without a boot time."""
     booted = status["agent"]["birdV4"].get("lastBootTime")
     if not booted:
         return None

@@ -122,7 +122,7 @@ class DenialFinder:
         return any(gap.region in (cluster, "") for gap in relevant_gaps(self._policies, parts))
 
     def _knows_identity(self, pod: Endpoint, peer: Endpoint) -> bool:
-        """Return whether the engine knows a peer as a pod, and not just by an address that a name may resolve to."""
+        """Return whether the policy engine knows a peer by its pod identity, and not just by its address."""
         is_cluster_mesh = self._snapshot.engine is Engine.CILIUM and self._snapshot.options.meshed
         return peer.kind is EndpointKind.POD and (peer.cluster == pod.cluster or is_cluster_mesh)
 
@@ -148,7 +148,7 @@ class DenialFinder:
 
 
 def _may_allow_at_run_time(chains: Sequence[flows.RuleChain], flow: Flow) -> bool:
-    """Return whether a rule for the flow's port has peers that only the engine resolves, such as DNS names."""
+    """Return whether a rule for the flow's port has peers that only the policy engine resolves, such as DNS names."""
     for chain in chains:
         for match in chain.matches:
             if match.action is CalicoAction.DENY or _RUN_TIME_KEYS.isdisjoint(selector_keys(match.flows)):

@@ -159,7 +159,7 @@ class Policy:
 
 @dataclass(frozen=True)
 class UnmodelledPolicy:
-    """A policy that the engine may enforce and the evaluator does not model. `reason` follows its kind and name."""
+    """A policy that a cluster may enforce and the evaluator does not model. `reason` follows its kind and name."""
 
     cluster: str
     kind: str
@@ -303,7 +303,7 @@ class PolicySnapshot:
     rejected: tuple[Policy, ...] = ()
 
     def options_of(self, cluster: str) -> EngineOptions:
-        """Return the engine settings of a cluster."""
+        """Return the policy engine settings of a cluster."""
         return self.options_by_cluster.get(cluster, self.options)
 
 

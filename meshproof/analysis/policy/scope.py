@@ -62,7 +62,7 @@ class _Selectors:
 
 
 def restrict_policies(policies: Policies, fleet: Fleet) -> Policies:
-    """Return the facts without other teams' objects, which `scopes` counts."""
+    """Return the policy facts without other teams' objects. The result's `scopes` has the number omitted."""
     plan = fleet.plan
     subjects = _subjects(policies, plan)
     planned = list(_planned_subjects(fleet))

@@ -36,7 +36,7 @@ FIND_ROUTE_OWNER = NextCheck("Find out what has added that route to the node (`i
 
 
 def calico_setting(region: str, kind: str, name: str, *, path: str, effect: str) -> Setting:
-    """Return a setting of a Calico object, which is in either of two API groups."""
+    """Return the field `path` of a Calico object as a finding's cause. `effect` reads like "is false, so ..."."""
     resources = (f"{kind.lower()}.crd.projectcalico.org", f"{kind.lower()}.projectcalico.org")
     return Setting(region, kind, name, path=path, effect=effect, resources=resources)
 

@@ -21,7 +21,7 @@ _CONFIRMATIONS = {Kind.AVAILABILITY: 2, Kind.LATENCY: 3}
 
 @dataclass(frozen=True)
 class Samples:
-    """Observations in any order. None marks what the engine, or an old recording, does not have."""
+    """Database operations and range and pod samples, unordered. None if the database or an old recording lacks them."""
 
     operations: Sequence[Operation] = ()
     ranges: Sequence[RangeSample] | None = ()

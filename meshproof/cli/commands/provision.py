@@ -165,7 +165,7 @@ def addons(file: Path, state: Path) -> None:
 
 
 def _load_pipeline(file: str) -> Pipeline:
-    """Load the pipeline. Raises ProvisionError if the file is invalid or its provider has nothing to provision."""
+    """Load an environment file's pipeline. Raises ProvisionError if the file is invalid or provisions nothing."""
     path = Path(os.path.expanduser(file))  # noqa: PTH111 - Path.expanduser raises for an unknown ~USER
     if not path.suffix and not path.is_file():
         raise ProvisionError("no such environment file", where=file, remedy="for a lab, see `meshproof lab --help`")

@@ -245,7 +245,7 @@ def _compare_localities(surveys: Sequence[Survey]) -> None:
 
 
 def _count_remotes(surveys: Sequence[Survey]) -> None:
-    """Note a cluster that is meshed with more clusters than the file has. A run would not verify the others."""
+    """Record a problem for a cluster that is meshed with more clusters than the drafted environment file lists."""
     for survey in surveys:
         for kind, names in survey.remotes.items():
             if len(names) >= len(surveys):

@@ -120,7 +120,7 @@ class SurveyedClusters(Clusters):
         self._surveys = regions
 
     def cluster(self, region: str) -> ObservedCluster:
-        """Return the survey's client, which lists nothing again."""
+        """Return a region's API client, which reuses the lists that the survey has already fetched."""
         client = cast(CachingCluster, self._surveys[region].cluster)
         return cast(ObservedCluster, replace(client, region=region))
 

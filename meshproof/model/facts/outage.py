@@ -126,7 +126,7 @@ class ReadinessSample:
 
 @dataclass(frozen=True)
 class RangeSample:
-    """The gauges of a CockroachDB node, read from `region`. See `ReplicationCount`; None is unknown.
+    """A CockroachDB node's replication metrics, read from `region`. See `ReplicationCount`; None is unknown.
 
     `at` is in monotonic seconds.
     """

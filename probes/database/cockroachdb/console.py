@@ -106,7 +106,7 @@ class ConsoleClient:
         self._port = database_of(plan).console_port
 
     def permitted(self, members: Iterable[PlannedMember]) -> list[PlannedMember]:
-        """Return the pods whose port the file opens to clients. No other gets a request."""
+        """Return the database pods whose HTTP port the environment file opens to clients in the same region."""
         return [member for member in members if is_http_open(self._plan, member.region)]
 
     def health(self, members: Iterable[PlannedMember], *paths: str) -> tuple[HealthResponse, ...]:

@@ -206,7 +206,7 @@ def _list_cluster(query: QueryFunction) -> list[Mapping[str, Any]]:
 
 
 def _name_tenant(row: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Adapt a row of the system virtual cluster, whose tables the user's own session cannot name."""
+    """Return a range's row without a schema name and, if tenant N owns it, with the database "virtual-cluster-N"."""
     tenant = re.match(r"/Tenant/(\d+)", row["start_key"])
     database = f"virtual-cluster-{tenant[1]}" if tenant else row.get("database_name")
     return {**row, "database_name": database, "schema_name": None}

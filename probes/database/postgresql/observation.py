@@ -236,7 +236,7 @@ def _placement(nodes: Sequence[DatabaseNode]) -> tuple[Placement, ...]:
 
 
 def _goals(nodes: Sequence[DatabaseNode], synchronous: bool | None) -> tuple[SurvivalGoal, ...]:
-    """Derive the equivalent survival goal, which all databases of the instance share."""
+    """Return the CockroachDB survival goal (zone or region) that PostgreSQL's replication is equivalent to."""
     primary = next((node.region for node in nodes if node.role is NodeRole.PRIMARY), "")
     if not nodes or synchronous is None:
         return ()

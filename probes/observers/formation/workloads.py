@@ -128,7 +128,7 @@ def read_pods(cluster: Cluster, database: DatabasePlan) -> tuple[DatabasePod, ..
 
 
 def read_pods_with_objects(cluster: Cluster, database: DatabasePlan) -> list[tuple[DatabasePod, KubeObject]]:
-    """Return each database pod as a fact, which allows for the state of its node, and as an object. Raises ApiError."""
+    """Return (fact, API object) for each database pod; the fact shows if its node is down. Raises ApiError."""
     objects = list_database_pods(cluster, database)
     down = down_nodes(cluster, objects)
     pods = (read_pod(cluster.region, item, database) for item in objects)

@@ -21,7 +21,7 @@ PARTS = ("database_pods",)
 
 
 def observe_database_pods(clusters: Clusters, probe_set: ProbeSet) -> tuple[tuple[DatabasePodMtu, ...], list[Gap]]:
-    """Measure from the network namespace of every database pod, if the file allows that. Failures become gaps."""
+    """Measure the MTU from inside every database pod, if workload probes are enabled. Failures become gaps."""
     database = clusters.fleet.plan.database
     if database is None or Capability.WORKLOAD_PROBES not in clusters.fleet.capabilities:
         return (), []

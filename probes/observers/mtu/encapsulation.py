@@ -224,7 +224,7 @@ class _EncapsulationObserver:
         return f"capture-{self.token}"
 
     def _capture_operations(self, location: AgentHost) -> list[Operation[object]]:
-        """Return the operation that captures on the interfaces that route to remote nodes, if permitted."""
+        """Return the agent operation that captures packets on the interfaces to remote nodes; [] if not permitted."""
         if not self.may_capture:
             return []
         toward = {host.region: str(host.address) for host in reversed(self.hosts) if host.region != location.region}
@@ -394,7 +394,7 @@ class _EncapsulationObserver:
         return public_nodes(self.clusters.networks(), nodes)
 
     def _send_operations(self, injections: Iterable[Injection], phase: str) -> dict[AgentHost, list[Operation[object]]]:
-        """Return the send operation of each sender."""
+        """Return, by sender, the agent operation that sends its forged tunnel packets, marked with `phase`."""
         packets: dict[AgentHost, list[tuple[str, int, str]]] = {}
         for injection in injections:
             packet = build_udp_packet(

@@ -163,7 +163,7 @@ def _in_cluster(
 def listening_in_database_pods(
     clusters: Clusters, endpoints: Sequence[FlowEndpoint]
 ) -> Iterator[tuple[tuple[FlowEndpoint, ...], list[Gap]]]:
-    """Yield the endpoints and gaps, with UDP and SCTP listeners in the real database pods if the file allows that.
+    """Yield the endpoints and gaps, with UDP and SCTP listeners in the real database pods if those are enabled.
 
     TCP needs no listener, and one could take a port from a database that restarts.
     """

@@ -66,7 +66,7 @@ _VALIDATION_ERRORS = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE
 
 
 def policy_rules(scope: RbacScope) -> Iterator[RbacRule]:
-    """Yield the rules of the family "policies", which the preflight check reads too. The engine need not be the CNI."""
+    """Yield the RBAC rules for reading network policies, for the family "policies" and for the preflight check."""
     if scope.policy_namespace is not None or scope.has(Capability.FLOWS):
         yield from _all_rules(scope)
     elif scope.has(Capability.PROBE_PODS):

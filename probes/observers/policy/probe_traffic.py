@@ -179,7 +179,7 @@ class ProbeTraffic:
         return {(need.pod.namespace, need.direction) for need, _ in self._denials(self._without_manifest, region)}
 
     def engine(self, region: str) -> Engine:
-        """Return the engine whose policy kind to create. A managed Cilium may enforce only NetworkPolicy."""
+        """Return the policy engine whose policy kind to create. A managed Cilium may enforce only NetworkPolicy."""
         versions = (policy.api_version for policy in self._policies.objects if policy.region == region)
         uses_cilium_kinds = self._snapshot.options.meshed or any(
             version.startswith(CILIUM_GROUP) for version in versions
@@ -339,7 +339,7 @@ class _Sample:
             yield from _both_ways(pod, [*remote, *self._database.values()], tested, essential=False)
 
     def client_logins(self) -> dict[str, Flow]:
-        """Return, by region, the SQL connection of a client pod to the local database, if the file declares it."""
+        """Return, by region, a client pod's SQL connection to the local database, if the environment file allows it."""
         plan = self._fleet.plan
         flows = {}
         for region, target in self._database.items():

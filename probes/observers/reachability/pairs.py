@@ -58,7 +58,7 @@ class PairProber:
         return self._pods[node, on_host]
 
     def is_dead(self, pair: NodePair) -> bool:
-        """Return whether the reachability matrix has lost all probes between the same two pods."""
+        """Return whether all reachability probes between the pair's pods were lost; False on the host network."""
         return not pair.on_host and (pair.source, pair.target) in self._clusters.dead_paths
 
     def describe(self, what: Hashable, pair: NodePair) -> Measurement:

@@ -93,7 +93,7 @@ def _identifying_records(clusters: Clusters) -> tuple[dict[str, IPv4Address], di
 
 
 def build_operation(plan: Plan, names: Mapping[str, str] | None) -> Operation[ProbeResult]:
-    """Build the agent operation for one pod. `names` maps regions to the name to query; None omits DNS queries."""
+    """Build one pod's DNS and egress probes. `names` maps regions to the name to query; None omits DNS queries."""
     batches: list[BatchSpec] = []
     if names is not None:
         servers = [(str(region.dns_address), DNS_PORT, names[region.name]) for region in plan.regions]

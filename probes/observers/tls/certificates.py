@@ -85,7 +85,7 @@ class TlsTarget:
 
 
 def tls_operation(targets: list[TlsTarget]) -> Operation[HandshakesResult]:
-    """Build the agent operation that probes all targets concurrently."""
+    """Build the agent operation that attempts a TLS handshake with all targets concurrently."""
     return ops.tls(
         timeout=TIMEOUT_S,
         alert_timeout=ALERT_TIMEOUT_S,
