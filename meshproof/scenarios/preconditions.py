@@ -133,7 +133,7 @@ def require_survival(
     client_problem: Callable[[], str],
     restarts: RestartHistory,
 ) -> Impact:
-    """Establish quorum, health, headroom and uptime for an outage, log them, and return its predicted impact.
+    """Verify quorum, health, spare capacity and pod uptime before an outage, log them, and predict its impact.
 
     Raises:
         QuorumLossError: a database that is not `accepted` would lose its quorum, or the placement is unknown.

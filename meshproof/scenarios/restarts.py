@@ -87,7 +87,7 @@ class RestartHistory:
     def require_uptime(
         self, plan: Plan, pods: Sequence[DatabasePod], mode: OutageMode, regions: Sequence[str], at: float | None = None
     ) -> Established:
-        """Establish that nobody else has restarted a pod that must survive shortly before `at` (Unix time), or now.
+        """Verify that nobody else has restarted a pod that must survive shortly before `at` (Unix time), or now.
 
         Raises:
             PreconditionError: a pod has run for less than `MIN_UPTIME`, or its start time is unknown.

@@ -121,7 +121,7 @@ def find_database_pods(handle: ClusterHandle, database: DatabasePlan, limit: int
 
 
 def require_recreation(targets: Iterable[TargetPods], *, scale_down: bool = False) -> list[Established]:
-    """Establish that database pods would be recreated unchanged and with their data. Raises OutageError."""
+    """Verify that database pods would be recreated unchanged and with their data. Raises OutageError."""
     established = []
     for target in targets:
         with connected(target.handle, OutageError) as api, establishing(f"{target.handle.region}: {target.namespace}"):
@@ -130,7 +130,7 @@ def require_recreation(targets: Iterable[TargetPods], *, scale_down: bool = Fals
 
 
 def require_secrets(fleet: Fleet, targets: Iterable[TargetPods]) -> list[Established]:
-    """Establish that database pods could start with the Secrets as they are now. Raises OutageError."""
+    """Verify that database pods could start with the Secrets as they are now. Raises OutageError."""
     established: list[Established] = []
     ca_file = fleet.database.ca_file if fleet.database else None
     for target in targets:
@@ -140,7 +140,7 @@ def require_secrets(fleet: Fleet, targets: Iterable[TargetPods]) -> list[Establi
 
 
 def require_rest(fleet: Fleet, *, lost: Collection[str] = ()) -> list[Established]:
-    """Establish that no maintenance concerns the database pods outside the `lost` regions. Raises OutageError."""
+    """Verify that no maintenance concerns the database pods outside the `lost` regions. Raises OutageError."""
     established = []
     for handle in fleet.clusters:
         if handle.region not in lost:
@@ -151,7 +151,7 @@ def require_rest(fleet: Fleet, *, lost: Collection[str] = ()) -> list[Establishe
 
 
 def require_stateless_recreation(handle: ClusterHandle, pods: Iterable[KubeObject]) -> list[Established]:
-    """Establish that these pods without data would be recreated unchanged. Raises OutageError."""
+    """Verify that these pods without data would be recreated unchanged. Raises OutageError."""
     with connected(handle, OutageError) as api, establishing(handle.region):
         return recreation.require_stateless_recreation(api, pods)
 

@@ -282,7 +282,7 @@ def verify_scaling(fleet: Fleet, workloads: Iterable[RestoreReplicas]) -> None:
 def require_undisturbed(
     fleet: Fleet, workload: RestoreReplicas, *, scaled_down: bool = False, operator_paused: bool = False
 ) -> Established:
-    """Establish that nobody has changed a workload since the planning, and that nothing will scale it back.
+    """Verify that nobody has changed a workload since the planning, and that nothing will scale it back.
 
     Raises:
         OutageError: that is false or unknown.

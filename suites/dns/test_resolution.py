@@ -112,7 +112,7 @@ def _missing_public_services(plan: Plan, dns: Dns, responses: Iterable[DnsRespon
 
 
 def _check_records(plan: Plan, dns: Dns, responses: Sequence[DnsResponse]) -> list[Finding]:
-    """Group the wrong records. That a Service without pods has none does not show that DNS fails."""
+    """Return grouped findings for wrong DNS answers. NXDOMAIN for a Service without pods has no `refutes`."""
     with_pods = {member.region for member in dns.members}
 
     def is_empty_service(response: DnsResponse) -> bool:

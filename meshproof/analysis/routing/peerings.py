@@ -108,7 +108,7 @@ class Peerings:
         return bool(actual) and actual.isdisjoint(self.speakers(region))
 
     def peer_with(self, region: RegionPlan, remote: RegionPlan) -> Advice | None:
-        """Return the BGPPeers that a region lacks for the `speakers` of another; None if it lacks none.
+        """Return a fix that adds a region's missing BGPPeers for `remote`, a check to make first, or None.
 
         Stale BGPPeers are reused.
         """

@@ -348,7 +348,7 @@ class _ExperimentRun:
         )
 
     def _require_safe(self, history: HistoryRecorder, targets: Sequence[str]) -> None:
-        """Establish that the survivors can carry the database. The injection starts after the guard's last call."""
+        """Verify that the survivors can carry the database. The injection starts after the guard's last call."""
         self._first_action = None
         self._require_survival(targets, partial(self._unserved_client, history))
         if self._events[-1].milestone is Milestone.INJECTING:

@@ -311,7 +311,7 @@ def _offset(name: str, servers: dict[str, _ServerInfo]) -> float | None:
 
 
 def _commits_synchronously(database: PatroniClient, strict: bool | None, gaps: list[Gap]) -> bool | None:
-    """Return whether commits wait for a standby under the default session settings."""
+    """Return whether Patroni is in strict mode and commits wait for a standby by default; None if unknown."""
     try:
         with database.primary_session(login_database(database.plan)) as session:
             [(standbys, commit)] = session.query(DURABILITY, within=TIMEOUT)
