@@ -180,7 +180,7 @@ def _exit_error(lab: Lab) -> ProvisionError:
 
 
 def _check_not_under_run(folder: LabFolder) -> None:
-    """Reject a directory under /run, which the container's private /run would hide."""
+    """Raise ProvisionError if the lab's directory is under /run, which the container's private /run would hide."""
     if folder.path.resolve().is_relative_to("/run"):
         raise ProvisionError(
             "a lab's files cannot be in /run",
@@ -234,7 +234,7 @@ def _write_environment(folder: LabFolder, topology: LabTopology) -> None:
 
 
 def _start_container(folder: LabFolder, listeners: tuple[int, ...], launched_at: float, reaper: int) -> Process:
-    """Start the lab's PID 1, which keeps the descriptor `reaper` open until it exits."""
+    """Start and return the lab's PID 1, which keeps the file descriptor `reaper` open until it exits."""
     reader, writer = os.pipe()
     config = ContainerConfig(folder.path, launched_at, reader, listeners)
     with (folder.logs / "container.log").open("ab") as log:

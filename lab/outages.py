@@ -100,7 +100,7 @@ class LabOutages:
         return planners
 
     def _with_timer(self, request: OutageRequest, *, plan: Callable[[Sequence[LabRegion]], OutageSteps]) -> OutageSteps:
-        """Add a dead-man timer, which starts before the injection and is cancelled after all other rollbacks."""
+        """Return the outage steps from `plan`, with a dead-man timer that runs their rollbacks after `request.ttl`."""
         steps = plan([self._topology.region(name) for name in request.regions])
         rollbacks = [rollback for rollback in steps.rollbacks if isinstance(rollback, LabRollback)]
         if not rollbacks:
@@ -129,7 +129,7 @@ class LabOutages:
         return OutageSteps((*rollbacks, self._rollback("", cancel, "dead-man timer: cancelled")), inject)
 
     def _power(self, regions: Sequence[LabRegion]) -> OutageSteps:
-        """Take the links down before killing the processes, so that peers receive no FIN or RST."""
+        """Return the steps that power off the regions' nodes, links first, so that peers receive no FIN or RST."""
         machines = [node for region in regions for node in region.nodes]
 
         def inject() -> tuple[PodTermination, ...]:
@@ -154,7 +154,7 @@ class LabOutages:
         return OutageSteps((*boot, *links), inject)
 
     def _partition(self, regions: Sequence[LabRegion], *, directions: Sequence[str]) -> OutageSteps:
-        """Drop cross-region traffic at the regions' routers in the given directions."""
+        """Return the steps that drop cross-region traffic at the regions' routers in the given directions."""
 
         def inject() -> tuple[PodTermination, ...]:
             for region in regions:
@@ -172,7 +172,7 @@ class LabOutages:
         )
 
     def _hang(self, regions: Sequence[LabRegion]) -> OutageSteps:
-        """Stop the regions' database processes with SIGSTOP."""
+        """Return the steps that suspend the regions' database processes with SIGSTOP, and later resume them."""
         prefixes = [self._pod_netns_prefix(region) for region in regions]
 
         def signal_command(action: str) -> str:
@@ -188,7 +188,7 @@ class LabOutages:
         )
 
     def _control_plane(self, regions: Sequence[LabRegion]) -> OutageSteps:
-        """Reject API connections from nodes, pods and the CNI's stand-in.
+        """Return the steps that make the regions' API servers reject nodes, pods and the simulated CNI.
 
         The verifier's socket on the host stays reachable, so that it can observe the outage.
         """
@@ -278,7 +278,7 @@ def _in_namespace(namespace: str, script: str) -> list[str]:
 
 
 def _load_script(*chains: str) -> str:
-    """Return a script that replaces the outage table."""
+    """Return a shell script that replaces the outage's nftables table with one that has these chains."""
     lines = (f"table {TABLE}", f"delete table {TABLE}", f"table {TABLE} {{", *chains, "}")
     return "\n".join(("nft -f - << 'END'", *lines, "END", ""))
 

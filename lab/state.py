@@ -32,7 +32,7 @@ STOP_TIMEOUT = timedelta(seconds=30)
 
 @dataclass(frozen=True)
 class LabState:
-    """The content of state.json.
+    """The name, profile, process and API servers of a lab, as stored in its state.json.
 
     Attributes:
         process: the outer `unshare` process; the lab stops when it exits.
@@ -82,7 +82,7 @@ class Lab:
 
 
 def children_of(process: Process) -> tuple[Process, ...]:
-    """Return the running children, without scanning the whole process table as psutil would."""
+    """Return the child processes of a process; () if it has exited."""
     if process.alive:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             text = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text()
@@ -129,7 +129,7 @@ def find_lab(name: str) -> Lab:
 
 
 def claim(name: str) -> LabFolder:
-    """Reserve a name and create its directory, replacing that of a dead lab.
+    """Reserve a lab name and create the lab's directory, replacing that of a dead lab.
 
     Raises:
         ProvisionError: a lab with this name is starting or running.

@@ -283,7 +283,7 @@ class LabTopology:
 
     @property
     def node_mtu(self) -> int:
-        """The MTU of the nodes' interfaces and of the peerings. That of the pods does not depend on it."""
+        """The MTU of the nodes' interfaces and of the peerings, in bytes. The pods' MTU does not depend on it."""
         return _JUMBO_MTU if self.wide_area and self.cloud == AWS else UNDERLAY_MTU
 
     @property
@@ -293,7 +293,7 @@ class LabTopology:
 
     @property
     def has_addon_design(self) -> bool:
-        """Whether the mesh has the policy and the redundancy of the add-ons, and not those of the published guides."""
+        """Whether the lab has the network policy and redundancy of meshproof's add-ons, unlike the published guides."""
         return self.real_cni or self.policy_peers is PolicyPeers.NETWORK_SETS
 
     @property
@@ -331,7 +331,7 @@ class LabTopology:
         return tuple(peering for peering in self.peerings if region in (peering.a, peering.b))
 
     def neighbours(self, region: str) -> tuple[LabRegion, ...]:
-        """Return the region's peers, in the order of `peerings_of`."""
+        """Return the regions that are peered with this one, in the order of `peerings_of`."""
         return tuple(self.region(link.b if region == link.a else link.a) for link in self.peerings_of(region))
 
     def region(self, name: str) -> LabRegion:
@@ -360,7 +360,7 @@ class LabTopology:
 
     @property
     def budgets(self) -> Budgets:
-        """The limits of a healthy lab on this host.
+        """The plan's time and throughput budgets for a healthy lab, scaled for this host's speed.
 
         Each wake-up on a path may wait for a core, so the tails of the RTT grow with `slowdown` too. The limits of
         `stall`, `dns_answer` and `clock_offset` are far above such waits, and peers share the host's speed.
@@ -501,7 +501,7 @@ def aws_calico(
 
 
 def _with_network_sets(topology: LabTopology) -> LabTopology:
-    """Return the design of the Calico add-on, in which the first two nodes of a cluster are route reflectors."""
+    """Return the topology with Calico network sets, and the first two nodes of each cluster as route reflectors."""
     regions = (
         replace(region, nodes=tuple(replace(node, is_reflector=node.number <= 2) for node in region.nodes))
         for region in topology.regions
@@ -549,7 +549,7 @@ def kubeadm_operator(name: str, **options: Any) -> LabTopology:
 
 
 def with_real_cni(topology: LabTopology) -> LabTopology:
-    """Return the topology for the CNI of the add-on stage. Open-source Calico has no federation."""
+    """Return the topology with the real Calico or Cilium instead of its stand-in. Calico then uses network sets."""
     return replace(_with_network_sets(topology) if topology.cni is Cni.CALICO_BGP else topology, real_cni=True)
 
 
@@ -651,7 +651,7 @@ def _native_region(aws: LabRegion) -> LabRegion:
 
 
 def _operator_region(base: LabRegion) -> LabRegion:
-    """Add a cluster domain and two subnets. With two nodes, each of three regions leaves another subnet empty."""
+    """Return the region with its own cluster domain, and with its nodes spread over three subnets."""
     subnets = tuple(IPv4Network(f"10.{base.index}.{zone}.0/24") for zone in (1, 2, 3))
     plan = replace(base.plan, node_cidrs=subnets, cluster_domain=f"cluster.{base.name}")
     nodes = (

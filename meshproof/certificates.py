@@ -37,7 +37,7 @@ def certificate_pem(
     age: timedelta = HOUR,
     remaining: timedelta = HOUR,
 ) -> bytes:
-    """Sign a certificate that is valid from `age` ago for `remaining` from now. Only constraints are critical."""
+    """Return a signed PEM certificate that is valid from `age` ago until `remaining` from now."""
     now = datetime.now(UTC)
     builder = x509.CertificateBuilder(issuer, subject, key.public_key(), x509.random_serial_number())
     builder = builder.not_valid_before(now - age).not_valid_after(now + remaining)
@@ -98,7 +98,7 @@ def find_validity_error(certificate: x509.Certificate) -> str:
 
 
 def find_extension(certificate: x509.Certificate, kind: Callable[..., T]) -> T | None:
-    """Return the value of the extension of a class, or None."""
+    """Return the value of a certificate's X.509 extension of the class `kind`; None if it has none."""
     try:
         return certificate.extensions.get_extension_for_class(kind).value  # type: ignore[arg-type]
     except x509.ExtensionNotFound:

@@ -60,7 +60,7 @@ def muted() -> Iterator[None]:
 
 
 class ignore_errors(AbstractContextManager[object]):  # noqa: N801
-    """Like `contextlib.suppress`, but log the error. `action` follows "while": "dropping the database"."""
+    """A `contextlib.suppress` that logs the error as "ignored an error while ACTION"."""
 
     def __init__(self, action: str, *kinds: type[Exception]) -> None:
         self._action = action
@@ -74,7 +74,7 @@ class ignore_errors(AbstractContextManager[object]):  # noqa: N801
 
 
 def log_unparsed(program: str, output: str | bytes, error: object) -> None:
-    """Keep output that could not be parsed. Pass all of it: it has to be redacted before it is shortened."""
+    """Log a warning with a program's output that could not be parsed. Pass all of it, so that it can be redacted."""
     text = output if isinstance(output, str) else output.decode("utf-8", "replace")
     log.warning("cannot parse the output of %s: %s", program, error, extra={"unparsed": (program, text)})
 

@@ -35,7 +35,7 @@ ColumnName = Literal[
 
 
 class AgentRequest(TypedDict):
-    """One request. Each operation has its name in `op`, beside the keys of its request type."""
+    """A request to the agent in a probe pod. Each of its `operations` has a name in `op`, and its own arguments."""
 
     deadline: float
     control: Target | None
@@ -44,13 +44,13 @@ class AgentRequest(TypedDict):
 
 
 class Response(TypedDict, total=False):
-    """The result of any operation, or else its `error`."""
+    """The agent's response to one operation: the keys of that operation's result type, or else `error`."""
 
     error: str
 
 
 class AgentResult(TypedDict):
-    """The responses in the order of the operations."""
+    """The agent's reply to a request: one response per operation, in order, and any failure of the control probe."""
 
     operations: list[Response]
     control_failure: str
@@ -73,7 +73,7 @@ class _BatchSpec(TypedDict):
 
 
 class BatchSpec(_BatchSpec, total=False):
-    """Probes of one kind."""
+    """A batch of probes of one `kind`, such as "tcp", for the agent to send to `targets`, with optional settings."""
 
     window: int
     timeout: float
@@ -92,14 +92,14 @@ class BatchSpec(_BatchSpec, total=False):
 
 
 class Column(TypedDict):
-    """The distinct `values`, and an `index` into them for each row unless there is only one."""
+    """One field of a batch's results: its distinct `values`, and each row's `index` into them (None if only one)."""
 
     values: list[Any]
     index: list[int] | None
 
 
 class BatchResult(TypedDict):
-    """One row for each target."""
+    """The results of a batch of probes, stored by column, with one row for each target."""
 
     kind: str
     count: int
@@ -170,19 +170,19 @@ class HoldResult(_HoldResult, total=False):
 
 
 class DaemonRequest(TypedDict):
-    """Addresses a running daemon."""
+    """A request that names one of the agent's background processes (daemons), such as a listener or a capture."""
 
     name: str
 
 
 class DaemonSpec(DaemonRequest):
-    """Starts a daemon."""
+    """A request to start a named background process of the agent, which runs for at most `lifetime` seconds."""
 
     lifetime: float
 
 
 class DaemonState(TypedDict, total=False):
-    """A daemon's state. Only an operation that can start the daemon reports whether it `started` it."""
+    """The state of a background process of the agent. `started` is set only by operations that can start one."""
 
     started: bool
 
@@ -193,7 +193,7 @@ class _ListenRequest(DaemonSpec):
 
 
 class ListenRequest(_ListenRequest, total=False):
-    """The ports to listen on. Only "listen" has a `sink`, and only "listen_ports" has `sctp`."""
+    """A request to start listeners on ports. `sink` is only for the operation "listen", `sctp` for "listen_ports"."""
 
     tcp: Sequence[int]
     udp: Sequence[int]
@@ -492,7 +492,7 @@ class _Handshake(TypedDict):
 
 
 class Handshake(_Handshake, total=False):
-    """The TCP `outcome`, and the keys of each later stage that was reached."""
+    """The result of a TLS or login probe: the TCP `outcome`, and further keys for each later stage that it reached."""
 
     detail: str
     declined: str

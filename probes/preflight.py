@@ -51,7 +51,7 @@ class MissingPermissions(ProbeError):  # noqa: N818
 def roles(
     fleet: Fleet, region: str, cni_namespace: str | None = None, names: DatabaseNames | None = None
 ) -> tuple[FeatureRole, ...]:
-    """Return the roles for one region's cluster: those of the run itself, and one per observer that declares rules.
+    """Return the RBAC roles that a run needs in a region's cluster: its own, and one per observer with rules.
 
     This is the single source for `meshproof rbac`, the preflight check and the lab's verifier account.
 
@@ -71,7 +71,7 @@ def roles(
 
 
 def database_names(fleet: Fleet, cluster: Cluster) -> DatabaseNames:
-    """Return the targets of outages in a cluster. Only a StatefulSet's pods keep their names. Raises ApiError."""
+    """Return the names of the database's StatefulSets, pods and Secrets, to limit outage RBAC. Raises ApiError."""
     if fleet.plan.database is None or not fleet.capabilities >= {Capability.DISRUPTION, Capability.DATABASE_PODS}:
         return DatabaseNames()
     pods = list_database_pods(cluster, fleet.plan.database)
@@ -139,13 +139,13 @@ def denied_optional_rules(clusters: Clusters, cluster: Cluster) -> list[RbacRule
 
 
 def _rules(needed: Iterable[FeatureRole], *, optional: bool) -> Iterable[RbacRule]:
-    """Return the verifier's distinct permissions."""
+    """Return the distinct optional or required RBAC rules of the roles, except the roles of outage timers."""
     rules = (rule for role in needed if not role.for_timer for rule in role.rules)
     return {str(rule): rule for rule in rules if rule.optional is optional}.values()
 
 
 def grant_command(region: str, file: str) -> str:
-    """Return the command that applies the verifier's manifest, which has the network policies of the probes."""
+    """Return the `meshproof rbac` command line that applies a run's RBAC and network policies in a region."""
     return f"meshproof rbac {file} --region {region} --apply"
 
 
@@ -161,7 +161,7 @@ def permission_remedy(fleet: Fleet, region: str, file: str) -> str:
 
 
 def check_namespaces(clusters: Clusters, cluster: Cluster) -> None:
-    """Raise ProbeError if a namespace lacks what the pods need, or has an object that would select a test pod."""
+    """Raise ProbeError if the run's pods lack a namespace or account, or if a Service or the like would select them."""
     fleet, policy = clusters.fleet, clusters.fleet.plan.policy
     if Capability.PROBE_PODS not in fleet.effective_capabilities:
         return
@@ -270,7 +270,7 @@ def _allowed(cluster: Cluster, rule: RbacRule) -> bool:
 
 
 def identify_clusters(clusters: Clusters) -> tuple[ClusterIdentity, ...]:
-    """Return one identity per region. A failed request leaves its value unset."""
+    """Return each cluster's API server URL, UID, version and user name. A value that cannot be read is left unset."""
     results = clusters.each_region(_identify)
     return tuple(
         result if isinstance(result, ClusterIdentity) else ClusterIdentity(region) for region, result in results

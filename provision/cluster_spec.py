@@ -91,12 +91,12 @@ class ClusterSpec:
 
     @property
     def cluster_dns(self) -> IPv4Address:
-        """`dns_address`, or its default."""
+        """The ClusterIP of kube-dns: `dns_address`, or else the tenth address of `service_cidr`."""
         return self.dns_address or self.service_cidr[10]
 
     @property
     def server(self) -> str:
-        """The URL to write into the kubeconfig."""
+        """The API server's URL for the kubeconfig: port 6443 of the first host."""
         return f"https://{self.hosts[0].address}:6443"
 
     @property

@@ -13,7 +13,7 @@ from meshproof.provision.errors import ProvisionError, UnreachableError
 
 @contextmanager
 def connected(handle: ClusterHandle, error_type: type[ProvisionError] = UnreachableError) -> Iterator[Cluster]:
-    """Yield a client; its errors leave the block as `error_type`."""
+    """Yield a Kubernetes client for a cluster. Its errors in the block are raised as `error_type`."""
     try:
         with closing(Cluster(handle)) as cluster:
             yield cluster
@@ -31,7 +31,7 @@ def connected(handle: ClusterHandle, error_type: type[ProvisionError] = Unreacha
 def explain_error(
     error: ApiError, cluster: Cluster, handle: ClusterHandle, error_type: type[ProvisionError]
 ) -> ProvisionError:
-    """Return the error of a request with its likely cause and remedy."""
+    """Convert a failed Kubernetes API request to an `error_type` with its likely cause and remedy."""
     what, cause, remedy = _explain(error, handle)
     status = f"{error.status} {responses.get(error.status, '')}: " if error.status else ""
     observed = f"{status}{error.reason} ({error.request})"

@@ -43,7 +43,7 @@ INFRASTRUCTURE, BOOTSTRAP, ADDONS = STAGES
 
 
 class Pipeline:
-    """The lifecycle of one environment. Hold `state.locked()` around `begin`, `up` and `down`.
+    """Provisions and deletes one environment. Hold `state.locked()` around `begin`, `up` and `down`.
 
     The constructor and all methods raise `ProvisionError`.
     """
@@ -82,7 +82,7 @@ class Pipeline:
         ]
 
     def begin(self, *, keep: bool, until: str = ADDONS) -> ProvisioningRun:
-        """Return the run that exists, or pass the preflight checks and record a new one. Creates no resource.
+        """Return the existing provisioning run, or check the prerequisites and record a new one. Creates nothing.
 
         Raises:
             ProvisionError: a tool is missing, a preflight check fails, or the existing run cannot be resumed here.

@@ -72,7 +72,7 @@ class Provider(Protocol):
         """Wait until nodes, BGP sessions and DNS are ready. Raises `ProvisionError` on timeout."""
 
     def failure(self, fleet: Fleet) -> ProvisionError | None:
-        """Return the error if the environment has ceased to exist, with all that was in it. Sends no request."""
+        """Return an error if the whole environment has ceased to exist, and otherwise None. Sends no request."""
 
     def down(self, fleet: Fleet) -> None:
         """Delete only what `up` created. Idempotent. Raises `ProvisionError` if resources remain."""

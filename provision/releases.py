@@ -70,7 +70,7 @@ def end_of_life_warning(release: KubernetesRelease, today: date) -> str:
 
 
 def untested_warning(release: KubernetesRelease, chart: str) -> str:
-    """Return one line if the vendor does not test `chart`, a key of `VENDOR_TESTED`, on the release."""
+    """Return a warning if the vendor does not test a CNI chart ("cilium 1.19.4") on this release; else ""."""
     tested = VENDOR_TESTED[chart]
     if release.name in tested:
         return ""

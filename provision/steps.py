@@ -107,7 +107,7 @@ class StepContext:
         return seconds
 
     def wait_for(self, what: str, fetch: Callable[[], T | None], *, interval: float = 2.0) -> T:
-        """Poll until the result is truthy and return it, backing off to `interval` seconds.
+        """Call `fetch` until its result is truthy and return that, backing off to `interval` seconds.
 
         Raises:
             ProvisionError: timed out waiting for `what`.

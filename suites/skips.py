@@ -17,12 +17,12 @@ from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 
 
 def not_applicable_if(condition: Callable[[Plan], bool], reason: str) -> SkipRule:
-    """Return the rule for a design that lacks what the check verifies."""
+    """Return a skip rule that makes a check not applicable, for `reason`, if `condition(plan)` is true."""
     return lambda plan: not_applicable("", reason) if condition(plan) else None
 
 
 def not_tested_if(condition: Callable[[Plan], bool], reason: str) -> SkipRule:
-    """Return the rule for a plan that lacks an optional setting."""
+    """Return a skip rule that makes a check not tested (opt-in), for `reason`, if `condition(plan)` is true."""
     return lambda plan: not_tested("", reason, opt_in=True) if condition(plan) else None
 
 
@@ -53,7 +53,7 @@ HTTP_PORT_CLOSED = _closed_to_clients(lambda database: database.console_port)
 
 
 def kernel_routes_are_read(fleet: Fleet) -> Verdict | None:
-    """Skip a check whose evidence is weaker than the routing tables of the nodes."""
+    """Return a not-applicable verdict if the run can read the nodes' kernel routing tables, otherwise None."""
     if reads_kernel_routes(fleet.effective_capabilities):
         return not_applicable("", "another check reads the routes of the nodes")
     return None
@@ -68,41 +68,41 @@ NEEDS_NODE_INTERFACES = not_tested(
 
 
 def native_routing_without_node_probes(fleet: Fleet) -> Verdict | None:
-    """Predict that nothing shows the nodes' datapath: a native CNI has no configuration that meshproof reads."""
+    """Return a not-tested verdict if the CNI is native and the run has no node probes, otherwise None."""
     if fleet.plan.cni is Cni.NATIVE and Capability.NODE_PROBES not in fleet.effective_capabilities:
         return NEEDS_NODE_INTERFACES
     return None
 
 
 def agents_are_queried(fleet: Fleet) -> Verdict | None:
-    """Skip a check whose evidence is weaker than the state of the CNI's agents."""
+    """Return a not-applicable verdict if the run can query the CNI's agents directly, otherwise None."""
     if Capability.CNI_AGENTS in fleet.effective_capabilities:
         return not_applicable("", "another check queries the agents")
     return None
 
 
 def stand_in_without(feature: str) -> SkipRule:
-    """Return the rule for a feature of CockroachDB that the lab's stand-in lacks."""
+    """Return a skip rule that makes a check of a CockroachDB `feature` not applicable to the PostgreSQL stand-in."""
     return not_applicable_if(
         lambda plan: plan.database is not None and plan.database.engine == POSTGRESQL, stand_in_lacks(feature)
     )
 
 
 def cannot_craft_packets(fleet: Fleet) -> Verdict | None:
-    """Predict `EncapsulationFacts.skip_reason`."""
+    """Return a not-tested verdict if the run cannot send crafted tunnel packets, otherwise None."""
     reason = crafting_skip_reason(fleet)
     return not_tested("", reason, opt_in=True) if reason else None
 
 
 def no_usable_test_pods(fleet: Fleet, policies: Policies) -> Verdict | None:
-    """Predict that in no region does policy treat a test pod like a database pod."""
+    """Return a not-tested verdict if policy treats test pods unlike database pods in every region, otherwise None."""
     if len(ProbeTraffic(fleet, policies).test_pod_differences()) == len(fleet.plan.regions):
         return not_tested("", "needs a policy that also selects test pods", opt_in=True)
     return None
 
 
 def no_database_sender(fleet: Fleet, policies: Policies) -> Verdict | None:
-    """Predict that neither a real pod nor a test pod can send the flows of the database."""
+    """Return a skip verdict if neither real database pods nor test pods can send the database's probes, else None."""
     if Capability.WORKLOAD_PROBES not in fleet.effective_capabilities and no_usable_test_pods(fleet, policies):
         return NEEDS_REAL_PODS
     return None

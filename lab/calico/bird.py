@@ -23,7 +23,7 @@ class BirdConfigError(BirdError):
 
 @dataclass(frozen=True)
 class BirdReply:
-    """A reply and its final code (8xxx: runtime error, 9xxx: parse error)."""
+    """The lines of a reply from BIRD's control socket, and its final code (8xxx: runtime error, 9xxx: parse error)."""
 
     code: int
     lines: tuple[str, ...]
@@ -63,7 +63,7 @@ def query(socket_path: Path, command: str, timeout: timedelta = QUERY_TIMEOUT) -
 
 
 def _read_reply(stream: Iterable[str]) -> BirdReply:
-    """Read up to the final line, whose code is followed by a space. Continuation lines start with a space."""
+    """Read one reply from BIRD's control socket, up to the line whose code is followed by a space."""
     lines = []
     for line in stream:
         text = line.rstrip("\n")

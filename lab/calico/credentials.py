@@ -24,7 +24,7 @@ _PASSWORD_BYTES = 18
 
 
 def create(topology: LabTopology, pki: Mapping[str, ClusterPki]) -> dict[str, list[KubeObject]]:
-    """Return by region the BGP password and token Secrets, and the Secret and configuration for each remote cluster."""
+    """Return each region's objects: Secrets for BGP and federation, and any RemoteClusterConfigurations."""
     password = secret(NAMESPACE, BGP_SECRET, {BGP_PASSWORD_KEY: secrets.token_urlsafe(_PASSWORD_BYTES).encode()})
     objects = {name: [password, _account_token(cluster)] for name, cluster in pki.items()}
     if topology.policy_peers is PolicyPeers.FEDERATION:
@@ -44,7 +44,7 @@ def _account_token(pki: ClusterPki) -> KubeObject:
 
 
 def _remote_cluster(region: LabRegion, pki: ClusterPki) -> list[KubeObject]:
-    """Build the Secret and the configuration that reach a region's API server at its control plane node."""
+    """Build the kubeconfig Secret and the RemoteClusterConfiguration by which other clusters reach a region."""
     cluster = {
         "server": f"https://{region.nodes[0].address}:{API_SERVER_PORT}",
         "certificate-authority-data": b64encode(pki.ca.read_bytes()).decode(),

@@ -125,7 +125,7 @@ def read_access(configuration: KubeObject, secrets: Reflector) -> RemoteAccess:
 
 
 class Typha:
-    """Runs a syncer for each running Typha pod of one cluster. `client` authenticates as Typha."""
+    """Simulates one cluster's Typha pods, which sync remote clusters' endpoints. `client` authenticates as Typha."""
 
     def __init__(self, client: ApiClient, nodes: tuple[LabNode, ...]) -> None:
         self.remote_pods = RemoteEndpointCache()
@@ -135,7 +135,7 @@ class Typha:
         self._secrets = Reflector(client, SECRETS, namespace=NAMESPACE)
 
     async def run(self) -> None:
-        """Run until cancelled. The nodes' network namespaces must exist."""
+        """Keep a syncer running for each Typha container, until cancelled. The nodes' network namespaces must exist."""
         running: dict[tuple[str, str], _TyphaContainer] = {}
 
         async def update_containers() -> None:
@@ -288,7 +288,7 @@ class FederatedServices:
         self._remote_watches: dict[str, tuple[_Connection, ServiceWatch, asyncio.Task[None]]] = {}
 
     async def run(self) -> None:
-        """Run until cancelled. The nodes' network namespaces must exist."""
+        """Keep the EndpointSlices of federated Services current until cancelled. The nodes' namespaces must exist."""
 
         async def update_slices() -> None:
             if node := next((pod["spec"]["nodeName"] for pod in self._pods if is_ready(pod)), None):

@@ -234,7 +234,7 @@ class CalicoMesh:
         next(agent for agent in self._agents if agent.name == node).reset()
 
     async def run(self) -> None:
-        """Run until cancelled, starting routing before the other components."""
+        """Run the simulated Calico components of all clusters until cancelled, starting with routing."""
         async with asyncio.TaskGroup() as tasks:
             for watch in self._watches.values():
                 tasks.create_task(watch.run(self._changed))

@@ -28,7 +28,7 @@ _BANNER = "BIRD 2 ready."
 
 
 class NodeStatusReporter:
-    """Serves one cluster. `sockets` has the path of BIRD's control socket by node name."""
+    """Fills in one cluster's CalicoNodeStatus objects from BIRD. `sockets` has its control socket by node name."""
 
     def __init__(self, client: ApiClient, sockets: Mapping[str, Path]) -> None:
         self._client = client
@@ -36,7 +36,7 @@ class NodeStatusReporter:
         self._requests = Reflector(client, NODE_STATUSES)
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Write the status of each new CalicoNodeStatus once, until cancelled."""
         await reconcile(self._report_all, self._requests)
 
     async def _report_all(self) -> None:
@@ -65,7 +65,7 @@ def _query(socket: Path, classes: Sequence[str]) -> KubeObject:
 
 
 def build_status(classes: Sequence[str], status: str, protocols: str, routes: str) -> KubeObject:
-    """Return the requested parts of a status from the output of `birdcl`.
+    """Build the `status` of a CalicoNodeStatus, with the requested `classes`, from the output of `birdcl`.
 
     Raises:
         ValueError: a route is from a protocol with an unknown name. Calico then writes no status either.

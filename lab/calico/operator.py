@@ -60,7 +60,7 @@ class TigeraOperator:
         self._statuses = Reflector(client, TIGERA_STATUSES)
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Keep TigeraStatus/calico in sync with the state of Calico's workloads until cancelled."""
         await reconcile(self._update_status, *self._workloads, self._statuses)
 
     async def _update_status(self) -> None:

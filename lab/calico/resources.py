@@ -253,7 +253,7 @@ def read_all(
     objects: Iterable[KubeObject],
     on_error: Callable[[BadObjectError], Any],
 ) -> tuple[Value, ...]:
-    """Parse objects in name order. Invalid ones are reported to `on_error` and skipped."""
+    """Parse the objects with `read`, in name order. Skip None results, and report invalid objects to `on_error`."""
     values = []
     for obj in sorted(objects, key=lambda item: str(item["metadata"]["name"])):
         try:
@@ -277,7 +277,7 @@ def _secret_key(password: KubeObject | None) -> SecretKeyRef | None:
 
 
 def _validate_selector(text: str) -> str:
-    """Validate a selector at parse time, so that evaluating it later cannot fail."""
+    """Return a Calico selector unchanged, or raise CalicoSelectorError if its syntax is invalid."""
     parse_selector(text)
     return text
 

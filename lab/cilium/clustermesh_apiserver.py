@@ -90,7 +90,7 @@ def remote_prefixes(cluster: str) -> tuple[str, ...]:
 
 
 async def adopt_lease(client: EtcdClient) -> tuple[int, Mapping[str, bytes | None]]:
-    """Return the lease to write with and the current keys of a kvstore that may be populated. Raises EtcdError.
+    """Return an etcd lease to write with, and the values under cilium/ by key. Raises EtcdError.
 
     The live lease with the most keys is reused. Keys on any other lease would expire with it, so they map to None,
     which makes the caller rewrite them.
@@ -129,7 +129,7 @@ def exported_state(cluster: str, config: keys.StoredConfig, watch: CiliumWatch) 
 
 
 class KvstoreSyncer:
-    """Keeps the etcd of one clustermesh-apiserver pod in sync. `replica` counts the pods from the newest."""
+    """Exports a cluster's state to the etcd of one clustermesh-apiserver pod. `replica` 0 is the newest pod."""
 
     def __init__(self, region: str, watch: CiliumWatch, replica: int = 0) -> None:
         self._replica = replica
@@ -138,7 +138,7 @@ class KvstoreSyncer:
         self._changed = asyncio.Event()
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Write the cluster's Cilium state to the pod's etcd on every change, until cancelled. Reconnects on errors."""
         watch = self._watch
         await watch.synced()
         exported = (watch.nodes, watch.namespaces, watch.endpoints, watch.identities, watch.services, watch.slices)
@@ -199,7 +199,7 @@ class KvstoreSyncer:
             self._changed.set()
 
     def _pod(self) -> KubeObject | None:
-        """Return this replica's pod among those that have an IP and are not terminating."""
+        """Return the clustermesh-apiserver pod to sync, or None. Only non-terminating pods with an IP count."""
         pods = [pod for pod in self._watch.pods if _is_apiserver_pod(pod) and (pod.get("status") or {}).get("podIP")]
         pods.sort(key=lambda pod: (pod["metadata"]["creationTimestamp"], pod["metadata"]["name"]), reverse=True)
         return pods[self._replica] if self._replica < len(pods) else None

@@ -144,7 +144,7 @@ class KernelDatapath:
         return self._local.mtu if self._local is not None else UNDERLAY_MTU
 
     def connections(self) -> int:
-        """Return the number of tracked connections. Raises KernelError."""
+        """Return the number of entries in the node's conntrack table. Raises KernelError."""
         with kernel.netlink(self._netns):
             return int(Path("/proc/sys/net/netfilter/nf_conntrack_count").read_text())
 

@@ -189,7 +189,7 @@ class LocalEndpoints:
         return entry
 
     async def _patch(self, entry: EndpointEntry, status: Mapping[str, Any], owner: Mapping[str, Any]) -> None:
-        """Update the status and the owner, which changes when a pod is recreated with the same name."""
+        """Patch a CiliumEndpoint's status and its owner, which changes when a pod is recreated with the same name."""
         patch = {"metadata": {"ownerReferences": [owner]}, "status": status}
         await self._watch.client.patch(CILIUM_ENDPOINTS, entry.pod, patch, entry.namespace)
 

@@ -111,12 +111,12 @@ class EtcdClient:
         self.close()
 
     async def get(self, key: str) -> KeyValue | None:
-        """Return a key, or None if it does not exist."""
+        """Return a key with its value and revision, or None if the key does not exist."""
         response = await self._range(key)
         return response.items[0] if response.items else None
 
     async def get_prefix(self, prefix: str) -> RangeResult:
-        """Return all keys that start with `prefix`."""
+        """Return all keys that start with `prefix`, with their values."""
         return await self._range(prefix, prefix_end(prefix))
 
     async def put(self, key: str, value: bytes, lease: int = 0) -> None:

@@ -18,7 +18,7 @@ _REQUEST = b"GET /hello HTTP/1.1\r\nHost: health\r\nConnection: close\r\n\r\n"
 
 
 async def probe(namespace: str, known: Iterable[NodeEntry]) -> tuple[NodeHealth, ...]:
-    """Probe nodes from a network namespace, and return the results in the order of their names."""
+    """Probe the `known` nodes with ICMP and HTTP from a network namespace; return the results by cluster and name."""
     nodes = sorted(known, key=lambda node: (node.cluster, node.name))
     echoes, responses = await asyncio.gather(
         asyncio.gather(*(_ping(namespace, node.address) for node in nodes)),
@@ -31,7 +31,7 @@ async def probe(namespace: str, known: Iterable[NodeEntry]) -> tuple[NodeHealth,
 
 
 async def _probe_http(namespace: str, address: IPv4Address) -> str:
-    """Return the error, or "" on success."""
+    """Request /hello from a node's cilium-health port, and return the error message, or "" on success."""
     loop, request = asyncio.get_running_loop(), f'Get "http://{address}:{PORT}/hello"'
     with netns.open_socket(namespace, socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
         try:
@@ -47,7 +47,7 @@ async def _probe_http(namespace: str, address: IPv4Address) -> str:
 
 
 async def _ping(namespace: str, address: IPv4Address) -> str:
-    """Return the error, or "" on success."""
+    """Ping `address` once from a network namespace, and return the error message, or "" on success."""
     command = ("ip", "netns", "exec", namespace, "ping", "-qnc1", f"-W{PROBE_TIMEOUT_S:.0f}", str(address))
     ping = await asyncio.create_subprocess_exec(*command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     return "Connection timed out" if await ping.wait() else ""

@@ -61,12 +61,12 @@ class StoredConfig:
 
 
 def config_key(cluster: str) -> str:
-    """Return the key of a cluster's configuration."""
+    """Return the kvstore key of a cluster's configuration."""
     return f"cilium/cluster-config/{cluster}"
 
 
 def synced_prefix(cluster: str) -> str:
-    """Return the prefix of a cluster's sync canaries."""
+    """Return the kvstore prefix of a cluster's sync canaries, the keys that mark its initial export as complete."""
     return f"cilium/synced/{cluster}/"
 
 
@@ -96,7 +96,7 @@ def read_config(value: bytes) -> StoredConfig:
 
 
 def node_key(node: NodeEntry) -> str:
-    """Return the key of a node."""
+    """Return the kvstore key of a node."""
     return f"{NODES}/{node.cluster}/{node.name}"
 
 
@@ -139,7 +139,7 @@ def read_node(value: bytes) -> NodeEntry:
 
 
 def endpoint_key(address: IPv4Address) -> str:
-    """Return the key of a pod IP."""
+    """Return the kvstore key of a pod IP."""
     return f"{ADDRESSES}/default/{address}"
 
 
@@ -169,7 +169,7 @@ def read_endpoint(value: bytes) -> StoredEndpoint:
 
 
 def identity_key(identity: int) -> str:
-    """Return the key of an identity."""
+    """Return the kvstore key of a numeric security identity."""
     return f"{IDENTITIES}/id/{identity}"
 
 
@@ -184,7 +184,7 @@ def read_identity(value: bytes) -> Labels:
 
 
 def service_key(service: StoredService) -> str:
-    """Return the key of a service."""
+    """Return the kvstore key of a global service in one cluster."""
     return f"{SERVICES}/{service.cluster}/{service.namespace}/{service.name}"
 
 

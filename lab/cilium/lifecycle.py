@@ -103,7 +103,7 @@ class AgentInstance:
         )
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Set up the node's datapath, then sync endpoints, remote clusters, tunnels and policy until cancelled."""
         local = await self._wait_for_local_node()
         assert local.router is not None
         assert local.pod_cidr is not None
@@ -146,7 +146,7 @@ class AgentInstance:
             return self._host_aliases.get(host, ())
 
     async def probe(self) -> tuple[NodeHealth, ...]:
-        """Probe all nodes, or none if health checking is disabled."""
+        """Probe every known node with ICMP and HTTP and return the results; none if health checking is disabled."""
         return await health.probe(self.namespace, self.nodes()) if self._health_enabled else ()
 
     def nodes(self) -> tuple[NodeEntry, ...]:

@@ -39,7 +39,7 @@ class RemoteEndpoint:
 
 
 class RemoteEndpointMap:
-    """Remote endpoints, keyed by the node's network namespace."""
+    """The backends of global services in other clusters that each node knows, by the node's network namespace."""
 
     def __init__(self) -> None:
         self._by_node: dict[str, frozenset[RemoteEndpoint]] = {}
@@ -98,7 +98,7 @@ def service_ports(
 
 
 def proxy_table(ports: Iterable[ServicePort], pod_cidr: IPv4Network) -> str:
-    """Render the nftables table. Traffic from `pod_cidr` to a ClusterIP keeps its source address."""
+    """Render the nftables table that load-balances the Service ports. Traffic from `pod_cidr` keeps its source IP."""
     cluster_ips, no_endpoints, chains = [], [], []
     for port in ports:
         key = f"{port.address} . {port.protocol} . {port.port}"
@@ -183,7 +183,7 @@ class LoadBalancer:
         self._changed = asyncio.Event()
 
     def node_booted(self, node: str) -> None:
-        """Load the node's table again."""
+        """Schedule a reload of the node's nftables table for global services after a reboot."""
         self._loaded.pop(node, None)
         self._changed.set()
 

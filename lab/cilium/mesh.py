@@ -68,7 +68,7 @@ class CiliumMesh:
         return CiliumPodNetwork(self._watches[region].nodes, lambda node: self._datapaths[node].mtu, self.admit)
 
     async def node_booted(self, node: str) -> None:
-        """Let the node's next agent set up the datapath from scratch."""
+        """Reset a rebooted node's datapath and service rules, so that they are set up again from scratch."""
         await asyncio.to_thread(self._datapaths[node].tear_down)
         for balancer in self._balancers:
             balancer.node_booted(node)
@@ -189,7 +189,7 @@ def _container_key(pod: KubeObject | None) -> tuple[str, str] | None:
 
 
 def allocation_error(node: str, pod_cidrs: Mapping[str, Sequence[IPv4Network]], pool: Sequence[IPv4Network]) -> str:
-    """Return the error for a node's pod CIDRs, given those of all nodes by name; "" if there is none."""
+    """Return why a node's pod CIDR is invalid (outside `pool`, or overlapping another node's), or "" if it is valid."""
     for cidr in pod_cidrs[node]:
         if not any(map(cidr.subnet_of, pool)):
             return f"podCIDR {cidr} is not part of the cluster pool {', '.join(map(str, pool))}"
@@ -200,7 +200,7 @@ def allocation_error(node: str, pod_cidrs: Mapping[str, Sequence[IPv4Network]], 
 
 
 async def run_operator(client: ApiClient) -> None:
-    """Run the operator of one cluster until cancelled."""
+    """Validate the pod CIDRs of a cluster's CiliumNodes and report errors in their status, until cancelled."""
     nodes, config_maps = Reflector(client, CILIUM_NODES), Reflector(client, CONFIG_MAPS, namespace=NAMESPACE)
 
     async def update_statuses() -> None:

@@ -83,7 +83,7 @@ def _issue(ca: CertificateAuthority, folder: Path, cluster: str) -> ClusterCerti
 
 
 def mesh_secrets(pki: MeshPki, cluster: str, ports: Mapping[str, int]) -> list[KubeObject]:
-    """Return a cluster's Secrets. `ports` maps each cluster name to the NodePort of its kvstore."""
+    """Return a cluster's Cluster Mesh Secrets. `ports` maps each cluster name to the NodePort of its kvstore."""
     certificates = pki.clusters[cluster]
     remotes = {
         name: EtcdSettings(
@@ -113,7 +113,7 @@ def _tls_secret(name: str, ca: Path, pair: KeyPair) -> KubeObject:
 
 
 def create_secrets(folder: Path, topology: LabTopology) -> dict[str, list[KubeObject]]:
-    """Write new certificates under `folder` (mode 0600) and return their Secrets by region."""
+    """Write new Cluster Mesh certificates under `folder` (mode 0600) and return their Secrets by region."""
     ports = {str(region.plan.cluster_name): region.kvstore_port for region in topology.regions}
     pki = create_mesh_pki(folder, list(ports))
     return {region.name: mesh_secrets(pki, str(region.plan.cluster_name), ports) for region in topology.regions}

@@ -121,12 +121,12 @@ class RemoteClusterSync:
             self._client.close()
 
     def disconnect(self) -> None:
-        """Make `run` return. Cancelling is not enough: up to Python 3.11, `asyncio.wait_for` can swallow it."""
+        """Close the connection and make `run` return. Up to Python 3.11, `wait_for` can swallow a cancellation."""
         self._stopped = True
         self.reconnect()
 
     async def run(self) -> None:
-        """Connect, list and watch until cancelled, reconnecting after errors."""
+        """Keep the cache in sync with the remote kvstore until cancelled or disconnected, reconnecting after errors."""
         backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S)
         while not self._stopped:
             try:
@@ -185,7 +185,7 @@ class RemoteClusterSync:
         self._changed()
 
     async def _check_quorum(self, client: EtcdClient) -> None:
-        """Close the connection, and so end the watch, if etcd stays connected but stops responding."""
+        """Poll etcd's heartbeat key, and on the first error close the connection, which ends the watch."""
         while True:
             await asyncio.sleep(QUORUM_CHECK_S)
             try:

@@ -59,14 +59,14 @@ class EtcdSettings:
     key: PurePosixPath | None = None
 
     def to_yaml(self) -> str:
-        """Return the contents of the file."""
+        """Return the etcd client configuration as YAML."""
         files = {"trusted-ca-file": self.ca, "key-file": self.key, "cert-file": self.certificate}
         endpoints = "".join(f"- {endpoint}\n" for endpoint in self.endpoints)
         return f"endpoints:\n{endpoints}" + "".join(f"{name}: '{path}'\n" for name, path in files.items() if path)
 
 
 def read_settings(text: str) -> EtcdSettings:
-    """Parse a file written by `EtcdSettings.to_yaml` or the Cilium Helm chart.
+    """Parse an etcd client configuration, as written by `EtcdSettings.to_yaml` or the Cilium Helm chart.
 
     Raises:
         SettingsError: there is no endpoint, or an endpoint is not a URL with a host and a port.
@@ -137,7 +137,7 @@ class SettingsMounts:
         self._written: dict[str, bytes] = {}
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Update the nodes' etcd configurations and certificates whenever their Secrets change, until cancelled."""
         await self._watch.secrets.synced.wait()
         self._watch.secrets.add_handler(lambda _change: self._changed.set())
         while True:

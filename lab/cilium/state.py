@@ -144,7 +144,7 @@ class NodeHealth:
 
 @dataclass(frozen=True)
 class ControllerState:
-    """One of the agent's background tasks, as `status` lists them."""
+    """The state of one of a Cilium agent's background tasks (controllers), as `cilium-dbg status` lists it."""
 
     name: str
     failures: int = 0

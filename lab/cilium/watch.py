@@ -60,7 +60,7 @@ class CiliumWatch:
         )
 
     async def run(self) -> None:
-        """Watch until cancelled."""
+        """Keep the caches of all watched Kubernetes resources up to date until cancelled."""
         await run_all(*(reflector.run() for reflector in self._all))
 
     async def synced(self) -> None:

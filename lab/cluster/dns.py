@@ -11,7 +11,7 @@ _DNS_TTL_S = 2
 
 
 def node_port_service(region: LabRegion) -> KubeObject:
-    """Return the NodePort Service that is used if ClusterIPs are not routed between clusters."""
+    """Return the NodePort Service that exposes CoreDNS to other clusters if ClusterIPs are not routed between them."""
     ports = [
         {"name": name, "port": 53, "protocol": protocol, "targetPort": 53, "nodePort": region.dns_port}
         for name, protocol in (("dns", "UDP"), ("dns-tcp", "TCP"))
@@ -21,7 +21,7 @@ def node_port_service(region: LabRegion) -> KubeObject:
 
 
 def corefile(topology: LabTopology, region: LabRegion) -> str:
-    """Return the region's Corefile, with a stub zone for each other region: its own domain, if it has one."""
+    """Return the region's Corefile, which forwards each other region's cluster domain or database zone to its DNS."""
     plan = database_of(topology.plan)
     forwards = "".join(
         f"""\

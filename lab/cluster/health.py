@@ -14,7 +14,7 @@ REQUEST_TIMEOUT_S = 3.0
 
 
 async def serve_health(namespace: str, address: str, port: int, is_ready: Callable[[], bool]) -> None:
-    """Respond with 200 or 503, according to `is_ready`, until cancelled.
+    """Serve an HTTP health endpoint until cancelled: status 200 while `is_ready` returns True, otherwise 503.
 
     Binding in the network namespace `namespace` is retried, because a terminating daemon may still hold the port.
     """

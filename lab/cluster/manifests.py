@@ -38,7 +38,7 @@ class WorkloadSpec:
 def kube_object(
     api_version: str, kind: str, name: str, namespace: str = "", labels: Mapping[str, str] | None = None, **fields: Any
 ) -> KubeObject:
-    """Return an object with these top-level fields; cluster-scoped without a namespace."""
+    """Return a Kubernetes manifest with `fields` at its top level. It is cluster-scoped if `namespace` is ""."""
     metadata = {"name": name, "namespace": namespace, "labels": dict(labels or {})}
     return {"apiVersion": api_version, "kind": kind, "metadata": {k: v for k, v in metadata.items() if v}, **fields}
 

@@ -14,14 +14,14 @@ from meshproof.provision.connection import connected
 
 
 def verifier_roles(plan: Plan, region: str) -> list[KubeObject]:
-    """Return the roles for every capability. A lab always allows disruption, so it has only one account."""
+    """Return the namespaces and RBAC objects that give meshproof's ServiceAccount every capability in a lab region."""
     fleet = _fleet(plan)
     granted = rbac_objects(fleet, roles(fleet, region), Account(fleet.probe_namespace, VERIFIER_ACCOUNT))
     return [probe_namespace(fleet), outage_namespace(fleet, region), *granted]
 
 
 def probe_policies(plan: Plan, region: str) -> list[KubeObject]:
-    """Return the network policies of the access manifest, which the probes need under a default deny."""
+    """Return the network policies that a region's probe pods need under a default-deny policy."""
     return network_policies(_fleet(plan), region)
 
 
@@ -30,7 +30,7 @@ def _fleet(plan: Plan) -> Fleet:
 
 
 def grant_added_suites(plan: Plan, admin_kubeconfig: Path) -> None:
-    """Give the verifier of a running lab the roles of observers that `--suite` adds. Raises ProvisionError."""
+    """Grant a lab's verifier account the roles that suites added with `--suite` need, if any. Raises ProvisionError."""
     if added_suites():
         grant_verifier_roles(plan, admin_kubeconfig)
 

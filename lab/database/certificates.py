@@ -33,7 +33,7 @@ _CLIENT_USAGES = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 
 
 def create(folder: Path, topology: LabTopology) -> dict[str, list[KubeObject]]:
-    """Issue certificates into the PKI directory `folder` (mode 0600) and return their Secrets by region."""
+    """Issue database and etcd certificates under `folder`; return their Secrets by region, or {} for CockroachDB."""
     if topology.real_database:  # the add-on stage issues them, under the same names
         (folder / _FOLDER).symlink_to(folder / CERTS / DATABASE_CA.parent)
         return {}
@@ -45,7 +45,7 @@ def create(folder: Path, topology: LabTopology) -> dict[str, list[KubeObject]]:
 
 
 def database_access(folder: Path) -> DatabaseAccess:
-    """Return the root credentials that `create` wrote to `folder`."""
+    """Return the database root user's TLS credentials, which `create` wrote under `folder`."""
     directory = folder / _FOLDER
     return DatabaseAccess(
         user=SUPERUSER,

@@ -30,7 +30,7 @@ def member_host(plan: DatabasePlan, region: str) -> str:
 
 
 def objects(topology: LabTopology, region: LabRegion, plan: DatabasePlan, node: LabNode) -> list[KubeObject]:
-    """Return the headless Service, the StatefulSet and its volume on `node`."""
+    """Return the headless Service and StatefulSet of a region's etcd member, and its PersistentVolume on `node`."""
     namespace = plan.namespace(region.name)
     ports = [{"name": name, "port": port, "protocol": "TCP", "targetPort": name} for name, port in _PORTS]
     # Members must resolve each other before any is ready.

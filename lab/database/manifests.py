@@ -34,7 +34,7 @@ _DNS_CONFIG = {"options": [{"name": "timeout", "value": "1"}, {"name": "attempts
 
 
 def objects(topology: LabTopology, region: LabRegion, plan: DatabasePlan) -> list[KubeObject]:
-    """Return the region's Services, StatefulSet and Patroni's objects, with the volumes on the workers."""
+    """Return the database's Services and StatefulSet for a region, and Patroni's objects and volumes if it runs."""
     namespace = plan.namespace(region.name)
     workers = [node for node in region.nodes if not node.is_control_plane]
     nodes = [workers[number % len(workers)] for number in range(plan.replicas)]
@@ -134,7 +134,7 @@ def _patroni_objects(
 
 
 def _readiness_probe(path: str) -> dict[str, Any]:
-    """Return the vendor's readiness probe, with no initial delay, a 1 s period, and a timeout for a busy host."""
+    """Return CockroachDB's HTTPS readiness probe for `path`, with no initial delay, a 1 s period and a 5 s timeout."""
     request = {"path": path, "port": "http", "scheme": "HTTPS"}
     return {"httpGet": request, "periodSeconds": 1, "timeoutSeconds": 5, "failureThreshold": 2}
 

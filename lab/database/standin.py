@@ -45,7 +45,7 @@ _REPLICATION, _REWIND = "replicator", "rewind"
 
 
 def entry_point() -> tuple[str, ...]:
-    """Return the member's entrypoint; $CERTIFICATES is the mount path of the node Secret.
+    """Return the command that starts Patroni in a database pod; $CERTIFICATES is the node Secret's mount path.
 
     Keys are copied because PostgreSQL requires an owner and mode that Secret volumes do not always have. Patroni is
     exec'd so that it receives SIGTERM and releases the leader key.
@@ -160,7 +160,7 @@ def _dynamic_configuration(pods_per_region: int) -> dict[str, Any]:
 
 
 def _authentication() -> dict[str, Any]:
-    """Authenticate all roles by client certificate."""
+    """Return Patroni's `authentication` section, in which all roles use the node's client certificate."""
     member = {
         "sslmode": "verify-full",
         "sslrootcert": f"{_KEYS}/ca.crt",

@@ -37,7 +37,7 @@ _CNI_MODULES = {"calico": Cni.CALICO_BGP, "cilium": Cni.CILIUM_CLUSTERMESH}
 
 
 def catalogue(lab: LabTopology) -> tuple[Fault, ...]:
-    """Return the faults for a lab.
+    """Return all faults that are defined for the lab's topology and CNI, lowest network layer first.
 
     Raises:
         ValueError: the lab does not have three regions and the stand-in for Calico or Cilium.

@@ -125,7 +125,7 @@ class RunningLabAdmin:
     def _call(
         self, region: str, method: str, path: str, body: object = None, tolerated: HTTPStatus | None = None
     ) -> dict[str, Any] | None:
-        """Return the response to one request, or None if it has the `tolerated` status."""
+        """Send a request to a region's API server; return the JSON response, or None for the `tolerated` status."""
         if region not in self._clients:
             self._clients[region] = Transport(str(self.folder.admin_kubeconfig), region)
         request = partial(self._clients[region].request, method, path, body=body, timeout=COMMAND_TIMEOUT.seconds)

@@ -54,7 +54,7 @@ CorefileEdit = Callable[[str], str]
 
 @dataclass(frozen=True)
 class EditCorefile:
-    """Edit a cluster's Corefile. Its servers reload it."""
+    """A fault step that edits a cluster's Corefile, which the CoreDNS pods then reload."""
 
     region: LabRegion
     change: CorefileEdit
@@ -66,7 +66,7 @@ class EditCorefile:
         return before
 
     def heal(self, admin: LabAdmin, saved: dict[str, Any]) -> None:
-        """Restore the ConfigMap and replace the servers, whose caches hold the results of the fault."""
+        """Restore the CoreDNS ConfigMap, and delete the CoreDNS pods to discard their cached responses."""
         admin.replace(self.region.name, COREFILE, saved)
         for path in item_paths(admin, self.region.name, _SERVERS):
             admin.delete(self.region.name, path)
@@ -77,7 +77,7 @@ class EditCorefile:
 
 @dataclass(frozen=True)
 class Recreate:
-    """Delete an object and create it with other values in `spec`, which cannot be updated."""
+    """A fault step that deletes a Kubernetes object and recreates it, to change immutable fields of its `spec`."""
 
     region: str
     path: str
@@ -104,13 +104,13 @@ class DropAtServer:
     match: str
 
     def apply(self, admin: LabAdmin) -> None:
-        """Load the filter."""
+        """Load an nftables rule that drops the matching packets on the node of the region's first DNS pod."""
         pod = (admin.get(self.region.name, _SERVERS) or {})["items"][0]
         node = next(node for node in self.region.nodes if node.name == pod["spec"]["nodeName"])
         drop_on_node(node, self.match.replace("{pod}", pod["status"]["podIP"])).apply(admin)
 
     def heal(self, admin: LabAdmin, saved: None) -> None:
-        """Delete the filter."""
+        """Delete the injected nftables table from every node of the region."""
         for node in self.region.nodes:
             drop_on_node(node, "").heal(admin, None)
 
@@ -122,14 +122,14 @@ class CutServerFromApi:
     region: LabRegion
 
     def apply(self, admin: LabAdmin) -> str:
-        """Load a filter in the pod, and return its API path."""
+        """Drop the API server's packets with nftables in the region's first DNS pod; return the pod's API path."""
         path = item_paths(admin, self.region.name, _SERVERS)[0]
         rule = f"ip saddr {self.region.plan.service_cidr[1]} counter drop"
         NftFilter(f"{self.region.name}/kube-system/{path.rpartition('/')[2]}", chain("input", rule)).apply(admin)
         return path
 
     def heal(self, admin: LabAdmin, saved: str) -> None:
-        """Replace the pod, whose client would back off for up to a minute."""
+        """Delete the DNS pod that was cut off, which would otherwise take up to a minute to reconnect."""
         admin.delete(self.region.name, saved)
 
 
@@ -153,7 +153,7 @@ def _add_block(name: str, targets: Iterable[str]) -> CorefileEdit:
 
 
 def _upstream_addresses(lab: LabTopology, region: LabRegion) -> list[str]:
-    """Return a region's DNS ClusterIP if service CIDRs are routed, otherwise its NodePort on every node."""
+    """Return a region's DNS addresses: the ClusterIP if service CIDRs are routed, else each node's IP and NodePort."""
     if lab.plan.services_routed:
         return [str(region.plan.dns_address)]
     return [f"{node.address}:{region.dns_port}" for node in region.nodes]
@@ -185,7 +185,7 @@ else:
 
 
 def _query_returns(source: LabRegion, name: str, predicate: Callable[[str], bool], *, tcp: bool = False) -> Confirm:
-    """Confirm the result of an A query from a pod in `source` to its cluster's DNS."""
+    """Return a condition that `predicate` accepts an A query's result in `source`: "RCODE ANCOUNT" or "no response"."""
     argv = python(_QUERY_SCRIPT, str(source.plan.dns_address), name, "tcp" if tcp else "udp")
     return lambda admin: predicate(admin.run(f"{source.name}/cockroachdb-0", argv).out.strip())
 

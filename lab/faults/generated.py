@@ -51,7 +51,7 @@ with ThreadPoolExecutor(4) as pool:
 
 
 def generate(lab: LabTopology, seed: int) -> Fault:
-    """Return the fault "seed-N". It depends on the seed and the lab's profile."""
+    """Return the random network fault "seed-N" between two regions. The same seed and profile give the same fault."""
     random = Random(f"{lab.profile}/{seed}")  # noqa: S311 - it must be reproducible
     regions, action = random.sample(lab.regions, 2), random.choice(("drop", "reject", "lose", "misroute", "rewrite"))
     database, reply = random.choice((True, False)), random.choice((True, False))
@@ -77,7 +77,7 @@ def generate(lab: LabTopology, seed: int) -> Fault:
 
 @dataclass(frozen=True)
 class _Choice:
-    """What a seed has chosen. The traffic is that of the `database` pods, or else that to `PROBE_PORTS`.
+    """The random parameters of a generated fault, on traffic between `database` pods or else to `PROBE_PORTS`.
 
     The environment file declares the former under `policy` and, with `in_flows`, also under `flows`.
     """
@@ -95,7 +95,7 @@ class _Choice:
     in_flows: bool
 
     def fault(self) -> Fault:
-        """Return the fault, with a listener for its confirmation."""
+        """Build the fault from these parameters. Unless it targets the database, it also starts an echo server."""
         echo = RunProcess(self._pod(self.target), lambda _admin: python(_ECHO, str(self._port)))
         flow = f"{self.protocol} {self._ports} from {self.source.name} to {self.target.name}"
         region, pod = self._node.region, self._location.rpartition("/")[2]
@@ -161,7 +161,7 @@ class _Choice:
         yield ip_add(self._location, "rule", f"{selectors} lookup {table}")
 
     def _nft_rule(self, sender: LabNode, receiver: LabNode, header_length: int) -> str:
-        """Match packets with one length of the IP header by offset, which also works inside the tunnel."""
+        """Return the nftables rule that applies the action to packets with an IP header of `header_length` bytes."""
         tunnel = tunnel_of(self.lab) if self.hop is Hop.NETWORK else None
         start = 0 if tunnel is None else 50 if tunnel.port else 20
 
@@ -188,7 +188,7 @@ class _Choice:
         return " ".join((*matches, statements[self.action]))
 
     def _confirm(self, admin: LabAdmin) -> bool:
-        """Return whether the fault is in effect: the listener answers its own pod, but not always the source."""
+        """Return whether the fault is in effect: the target pod reaches itself, but 2+ of 4 source attempts fail."""
         client, server = self._pod(self.source), self._pod(self.target)
         address = admin.run(server, ["hostname", "-I"]).out.split()[0]
         count = python(_COUNT_FAILURES, self.protocol, address, str(self._port))

@@ -154,7 +154,7 @@ BREAKAGES = (
 
 @dataclass(frozen=True)
 class BreakWorkload:
-    """Change a workload, and replace its pods; of a DaemonSet, only that on `node`."""
+    """A fault step that breaks a workload's spec and replaces its pods; of a DaemonSet, only the pod on `node`."""
 
     node: LabNode
     workload: Workload
@@ -166,7 +166,7 @@ class BreakWorkload:
         return self.node.region
 
     def apply(self, admin: LabAdmin) -> KubeObject:
-        """Make the change, and return the previous object."""
+        """Apply the breakage to the workload, replace its pods, and return the previous workload object."""
         before = self._read(admin)
         after = deepcopy(before)
         self.breakage.change(after["spec"])
@@ -182,7 +182,7 @@ class BreakWorkload:
         self._replace(admin, saved)
 
     def has_effect(self, admin: LabAdmin) -> bool:
-        """Confirm that the old pods are gone, and that a new one is in the state."""
+        """Return whether the old pods are gone and an unready pod shows `breakage.shown_by`; for "", no pod is left."""
         pods = (admin.get(self.region, self._pods(admin)) or {})["items"]
         if not self.breakage.shown_by:
             return not pods
@@ -217,7 +217,7 @@ def _is_observed(workload: KubeObject) -> bool:
 
 
 def incidents(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults of a lab with a database. All are in its first region."""
+    """Yield faults that take down a workload, a node, the API server or all of region one; none without a database."""
     region, database = lab.regions[0], lab.plan.database
     if database is None:
         return
@@ -233,7 +233,7 @@ def incidents(lab: LabTopology) -> Iterator[Fault]:
 
 
 def unready_by_network(lab: LabTopology) -> Iterator[Fault]:
-    """Yield network faults under which a restarted database pod does not become Ready. They must be the first cause."""
+    """Yield network faults that keep a restarted database pod unready. Reports must name them as the first cause."""
     region, database = lab.regions[0], database_of(lab.plan)
     worker = region.nodes[-1]
     remote = ", ".join(str(remote.plan.pod_cidr) for remote in lab.regions[1:])

@@ -54,15 +54,15 @@ class LabAdmin(Protocol):
         ...
 
     def run(self, location: str, argv: Sequence[str], *, text: str | None = None, check: bool = True) -> CommandOutput:
-        """Run a command with `text` on stdin. With `check`, a non-zero exit code raises `FaultError`."""
+        """Run a command at a node, pod or router, with `text` on stdin. With `check`, failure raises `FaultError`."""
         ...
 
     def get(self, region: str, path: str) -> dict[str, Any] | None:
-        """Return an object, or None if it does not exist."""
+        """Return the Kubernetes object at an API path of a region's cluster, or None if it does not exist."""
         ...
 
     def create(self, region: str, path: str, manifest: dict[str, Any]) -> None:
-        """Create an object in a collection."""
+        """Create a Kubernetes object in the collection at an API path of a region's cluster."""
         ...
 
     def replace(self, region: str, path: str, manifest: dict[str, Any]) -> None:
@@ -175,12 +175,12 @@ class NftFilter:
     body: str
 
     def apply(self, admin: LabAdmin) -> None:
-        """Load the table."""
+        """Load the nftables table `inet planted`, with `body` as its content, at the step's location."""
         ruleset = f"table {' '.join(PLANTED_TABLE)} {{\n{self.body}\n}}\n"
         admin.run(self.location, ["nft", "-f", "-"], text=ruleset)
 
     def heal(self, admin: LabAdmin, saved: None) -> None:
-        """Delete the table if it exists."""
+        """Delete the nftables table `inet planted` at the step's location, if it exists."""
         admin.run(self.location, ["nft", "delete", "table", *PLANTED_TABLE], check=False)
 
 
@@ -248,7 +248,7 @@ class Fault:
 
     @property
     def harm(self) -> tuple[str, ...]:
-        """The fault's entry in `HARM_SHOWN_BY`, if any: a requirement whose violation must fail the default gate."""
+        """The ids of the requirements that show the fault's harm (`HARM_SHOWN_BY`) and must fail the default gate."""
         return tuple(harm for harm, names in HARM_SHOWN_BY.items() if self.name in names.split())
 
     @property
@@ -263,7 +263,7 @@ class Fault:
 
     @property
     def regions(self) -> frozenset[str]:
-        """The regions in which the steps act; none if a step chooses its own, or acts outside of them."""
+        """The regions in which the fault's steps act; empty if any step has no fixed region."""
         regions = frozenset(map(_region_of, self.steps))
         return frozenset() if "" in regions else regions
 
@@ -273,7 +273,7 @@ class Fault:
         return frozenset() if "" in nodes else nodes
 
     def is_placed(self, violations: Sequence[Finding]) -> bool:
-        """Return whether the violations locate the fault: by `place` as their only subject, or else by a region."""
+        """Return whether the violations locate the fault: by `place` as sole subject or, if unset, by its region."""
         if self.place:
             subjects = {finding.subject for finding in violations}
             return len(subjects) == 1 and fnmatchcase(subjects.pop(), self.place)

@@ -87,7 +87,7 @@ print(json.dumps([not any(future.exception() for future in futures) for futures 
 
 @dataclass(frozen=True)
 class LabHealth:
-    """What works at one time.
+    """A snapshot of what works in a lab (pod traffic, DNS, database, API servers), measured without the checks.
 
     Attributes:
         traffic: TCP with full-sized segments, and UDP, pass between the pods of all nodes.
@@ -113,7 +113,7 @@ class LabHealth:
 
 
 class Reference:
-    """Measures `LabHealth`. It finds its pods while the lab is healthy, and then needs no API server to enter them."""
+    """An independent measurement of a lab's health. Create it while the lab is healthy, so that it finds its pods."""
 
     def __init__(self, admin: RunningLabAdmin) -> None:
         self._admin = admin
@@ -125,7 +125,7 @@ class Reference:
 
     @contextmanager
     def listening(self) -> Iterator[None]:
-        """Run the echo servers during a block."""
+        """Run a TCP and UDP echo server in one sample pod of each node for the duration of the block."""
         with ExitStack() as cleanup:
             for node in self._entries:
                 pid = start_process(self._admin, _pod_location(node), python(_ECHO, str(ECHO_PORT)))
@@ -133,7 +133,7 @@ class Reference:
             yield
 
     def measure(self) -> LabHealth:
-        """Return the present state, after about `TIMEOUT` for each of its three stages."""
+        """Probe pod traffic, DNS, the API servers and the database, and return what works. Call within `listening`."""
         regions = self._admin.topology.regions
         results = [result for _, result in map_concurrently(self._send_from, self._entries)]
         lists_nodes = partial(self._succeeds, method="GET", path="/api/v1/nodes")

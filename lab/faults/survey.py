@@ -69,7 +69,7 @@ class Failure:
 
 
 def list_failures(admin: LabAdmin, region: LabRegion) -> list[Failure]:
-    """Return the failures of a healthy region, sorted by name. Raises FaultError."""
+    """Return the failures that can be injected into a healthy region, sorted by name. Raises FaultError."""
     pods = _items(admin, region.name, f"/api/v1/pods?labelSelector=!{OWNED}")
     failures = [*_deletions(admin, region), *_obstructions(region)]
     # The name of such a workload identifies its pod.
@@ -167,7 +167,7 @@ def _deletions(admin: LabAdmin, region: LabRegion) -> Iterator[Failure]:
 
 
 def _obstructions(region: LabRegion) -> Iterator[Failure]:
-    """Yield each obstruction of new pods, also with nodes that have just registered, as an autoscaler's have."""
+    """Yield failures in which admission control blocks new pods, each also with newly registered nodes."""
     for name, create in OBSTRUCTIONS.items():
         steps = create(region, name)
         yield Failure(name, region.name, steps, (name,))

@@ -39,7 +39,7 @@ _OPTIONS = {"region-does-not-rejoin": ("--outage=power-primary",)}
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults that show in an outage. Those on nodes or pods are in every region, as any may be primary."""
+    """Yield the database faults that show only during an outage, such as slow failover, split brain or lost writes."""
     first, second, _ = lab.regions
     plan = database_of(lab.plan)
     ttl = round(3 * lab.budgets.rto.total_seconds())

@@ -110,7 +110,7 @@ _SERVED = "/cockroach/cockroach-data/served"
 
 
 def serve_certificate(region: LabRegion, issuer: Issuer) -> tuple[Step, ...]:
-    """Replace the certificate that a member serves, leaving its Secret unchanged."""
+    """Return steps that make a region's database serve a certificate from `issuer`, leaving its Secret unchanged."""
     issued = cast("Issuer", cache(issuer))  # the key and the certificate must match
     settings = {"ssl_key_file": f"{_SERVED}.key", "ssl_cert_file": f"{_SERVED}.crt"}
     inject = (f"ALTER SYSTEM SET {setting} = '{value}'" for setting, value in settings.items())

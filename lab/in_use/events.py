@@ -57,7 +57,7 @@ class Evict:
     selector: str
 
     def apply(self, admin: LabAdmin, region: LabRegion, random: Random) -> str:
-        """Use the Eviction API, as a drain does. Raises FaultError."""
+        """Evict a random Ready pod that matches the selector, and return a description. Raises FaultError if none."""
         pods = (admin.get(region.name, f"/api/v1/pods?labelSelector={self.selector}") or {})["items"]
         ready = [pod["metadata"] for pod in pods if is_ready(pod) and "deletionTimestamp" not in pod["metadata"]]
         if not ready:
@@ -75,7 +75,7 @@ class RollOut:
     path: str
 
     def apply(self, admin: LabAdmin, region: LabRegion, random: Random) -> str:
-        """Annotate the pod template, as `kubectl rollout restart` does."""
+        """Restart the workload as `kubectl rollout restart` does, and return a description of the event."""
         annotations = {"kubectl.kubernetes.io/restartedAt": datetime.now(UTC).isoformat()}
         admin.patch(region.name, self.path, {"spec": {"template": {"metadata": {"annotations": annotations}}}})
         return f"started a rollout of {self.path.partition('/namespaces/')[2]}"
@@ -86,7 +86,7 @@ class RestartApiServer:
     """Restart a cluster's only API server."""
 
     def apply(self, admin: LabAdmin, region: LabRegion, random: Random) -> str:
-        """Kill the API server in its node's PID namespace. The kubelet starts it again."""
+        """Kill the region's kube-apiserver, which the kubelet restarts, and return a description of the event."""
         node = region.nodes[0]
         admin.run(node_location(node), in_node(node, "sh", "-c", _KILL_API_SERVER))
         return "restarted kube-apiserver"
@@ -97,7 +97,7 @@ class ChurnClient:
     """Create or delete a pod that has the label of the database's clients."""
 
     def apply(self, admin: LabAdmin, region: LabRegion, random: Random) -> str:
-        """Delete the pod if it exists, and otherwise create it."""
+        """Delete the short-lived database client pod if it exists, else create it; return what was done."""
         path = _client_path(admin, region)
         if admin.get(region.name, path):
             admin.delete(region.name, path)
@@ -130,7 +130,7 @@ def schedule(topology: LabTopology, seed: str) -> Iterator[Event]:
 
 
 def _rounds(topology: LabTopology, random: Random) -> Iterator[Event]:
-    """Yield each action in the first round, so that a short run sees all. Later rounds affect only other teams."""
+    """Yield random events endlessly: every kind of action once, then only those on other teams' workloads."""
     actions: list[Action] = [
         Evict(RUN),
         Evict("k8s-app=kube-dns"),
@@ -149,7 +149,7 @@ def _rounds(topology: LabTopology, random: Random) -> Iterator[Event]:
 
 @contextmanager
 def random_events(admin: RunningLabAdmin, seed: str) -> Iterator[list[str]]:
-    """Cause the events of a seed during the block. Rollouts may still be in progress afterwards.
+    """Cause seeded random evictions, rollouts and restarts in a lab during the block. Rollouts may outlast it.
 
     Yields:
         A growing list with the line "TIME seed SEED +SECONDS s REGION: WHAT" for each event. `LOG` gets the same lines.
@@ -169,7 +169,7 @@ def random_events(admin: RunningLabAdmin, seed: str) -> Iterator[list[str]]:
 
 
 class _EventRunner:
-    """Applies and logs one event at a time. One that has to wait postpones the following ones."""
+    """Applies and logs a seed's random cluster events, one at a time. An event that waits delays later ones."""
 
     def __init__(self, admin: RunningLabAdmin, seed: str) -> None:
         self.lines: list[str] = []

@@ -30,13 +30,13 @@ _PORT = 8080
 
 
 def add_tenants(admin: RunningLabAdmin) -> None:
-    """Apply the `objects` in every region, and wait until the lab is healthy. Idempotent. Raises FaultError."""
+    """Add other teams' workloads and policies, and a default deny; wait until the lab is healthy. Raises FaultError."""
     _kubectl(admin, "apply", "--server-side", "--force-conflicts", "--validate=false")
     admin.wait_healthy(SETTLE_TIMEOUT)
 
 
 def remove_tenants(admin: RunningLabAdmin) -> None:
-    """Delete the `objects`, and wait until they are gone. Idempotent. Raises FaultError."""
+    """Delete what `add_tenants` created, and wait until its namespaces are gone. Idempotent. Raises FaultError."""
     _kubectl(admin, "delete", "--ignore-not-found", "--wait=false")
     wait_for(lambda: not has_tenants(admin), SETTLE_TIMEOUT, "the deletion of the other teams' namespaces")
 
@@ -57,7 +57,7 @@ def require_simulated_cni(topology: LabTopology) -> None:
 
 
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """Return a region's objects in creation order, including the probes' policies from the access manifest."""
+    """Return other teams' workloads and policies, the probe pods' policies and a default deny, in creation order."""
     exempt = ["kube-system", database_of(topology.plan).namespace(region.name)]
     if topology.cni is Cni.CALICO_BGP:
         cni_policies = [_contradictory_calico_policy(), calico.default_deny(region, [*exempt, "calico-system"])]
@@ -91,7 +91,7 @@ def _workloads() -> list[KubeObject]:
 
 
 def _network_policies() -> list[KubeObject]:
-    """Return two policies that select no pod, and one whose peer does not exist."""
+    """Return other teams' NetworkPolicies: two that select no pod, and one whose peer does not exist."""
     return [
         _allow_ingress(ANALYTICS, target="reports", source="scheduler"),
         _allow_ingress("default", target="retired", source="demo"),
@@ -123,7 +123,7 @@ def _contradictory_cilium_policy() -> KubeObject:
 
 
 def _kubectl(admin: RunningLabAdmin, *arguments: str) -> None:
-    """Run kubectl on the `objects` of every region."""
+    """Run kubectl with `arguments` in every region, with the manifests from `objects` on stdin."""
     require_simulated_cni(admin.topology)
 
     def run(region: LabRegion) -> None:

@@ -74,7 +74,7 @@ class AlreadyExists(Conflict):
 
 
 class Gone(ApiError):  # noqa: N818
-    """410: the resourceVersion is older than the server remembers."""
+    """HTTP 410: the requested resourceVersion is too old, so the caller must list again."""
 
 
 class Unreachable(ApiError):  # noqa: N818
@@ -85,7 +85,7 @@ _BY_CODE: Mapping[int, type[ApiError]] = {404: NotFound, 409: Conflict, 410: Gon
 
 
 def error_from_status(status: Mapping[str, Any], code: int, request: str) -> ApiError:
-    """Convert a `Status` object, or as much of one as there is, to the matching error."""
+    """Return the ApiError subclass instance for a Kubernetes `Status`; `code` is the HTTP status if it has none."""
     code = int(status.get("code") or code)
     reason = str(status.get("reason") or "")
     kind = AlreadyExists if reason == "AlreadyExists" else _BY_CODE.get(code, ApiError)
@@ -94,14 +94,14 @@ def error_from_status(status: Mapping[str, Any], code: int, request: str) -> Api
 
 @dataclass(frozen=True)
 class ObjectList:
-    """A list as the server answered it, with the version from which to watch on."""
+    """The objects of a Kubernetes list response, and the resourceVersion from which to start a watch."""
 
     items: tuple[KubeObject, ...]
     resource_version: str
 
 
 class ChangeKind(Enum):
-    """What happened to an object."""
+    """The type of a Kubernetes watch event."""
 
     ADDED = "ADDED"
     MODIFIED = "MODIFIED"
@@ -112,7 +112,7 @@ class ChangeKind(Enum):
 
 @dataclass(frozen=True)
 class Change:
-    """One change: the object as it is now (or was last, when deleted), and as it was before, if it was known."""
+    """A watch event: the object's current (if deleted, last) state, and its previous state if known."""
 
     kind: ChangeKind
     object: KubeObject
@@ -120,7 +120,7 @@ class Change:
 
 
 class ApiClient:
-    """One identity at one API server. Use as an async context manager, in one event loop.
+    """An asyncio client for one Kubernetes API server and one bearer token. Use as an async context manager.
 
     Args:
         url: "https://127.0.0.1:6443".
@@ -294,7 +294,7 @@ Clients: TypeAlias = Mapping[tuple[str, ApiIdentity], ApiClient]
 
 
 class Reflector:
-    """A local copy of a list, kept current by list and watch.
+    """A local cache of the Kubernetes objects of one kind, kept current by list and watch.
 
     Handlers are plain functions, called in the event loop for every change, in the order of the changes; they must not
     block, and usually put a key into a queue. After a lost watch the reflector lists again and reports the difference,

@@ -21,7 +21,7 @@ def is_ready(found: Mapping[str, Any]) -> bool:
 
 @dataclass(frozen=True)
 class Resource:
-    """A kind of object in the API, as its path names it; `group` is empty for the core group."""
+    """A Kubernetes resource type, with the parts of its API path; `group` is empty for the core group."""
 
     group: str
     version: str
@@ -31,7 +31,7 @@ class Resource:
 
     @property
     def api_version(self) -> str:
-        """What `apiVersion` says in such an object: "v1", "apps/v1"."""
+        """The `apiVersion` of this resource's objects, such as "v1" or "apps/v1"."""
         return f"{self.group}/{self.version}" if self.group else self.version
 
     def path(self, namespace: str | None = None, name: str | None = None, subresource: str | None = None) -> str:

@@ -13,11 +13,11 @@ _TIMEOUT_S = 5.0
 
 
 class UnreadableError(Exception):
-    """The API server does not answer, or not with what was asked for."""
+    """The API server did not respond, or responded with a status other than 200."""
 
 
 class AdminReader:
-    """One connection to one cluster's API."""
+    """A minimal read-only client for a lab cluster's Kubernetes API, authenticated as the administrator."""
 
     def __init__(self, folder: LabFolder, region: str, server: str) -> None:
         pki, url = ClusterPki(folder.pki / region), urlsplit(server)

@@ -105,7 +105,7 @@ def is_provided(component: Component) -> bool:
 
 
 def _calico_release(chart: Path) -> tuple[int, ...]:
-    """Return (major, minor) from the name of the operator's chart archive; () for another chart."""
+    """Return (major, minor) from the file name of the Tigera operator's Helm chart; () for any other chart."""
     match = re.match(rf"{calico.CHART.name}-v?(\d+)\.(\d+)", chart.name)
     return tuple(map(int, match.groups())) if match else ()
 
@@ -123,7 +123,7 @@ def _find_crd_chart(operator: Path) -> Path | None:
 
 
 def pull(topology: LabTopology, progress: Progress) -> Path:
-    """Download what the user's image directory, or else the cache, lacks of the lab's CNI and CockroachDB.
+    """Download the missing charts and images of the lab's CNI and CockroachDB to the image directory or the cache.
 
     Returns:
         that directory.
@@ -174,7 +174,7 @@ def _download(directory: Path, file: str, argv: list[str], step: StepContext) ->
 
 
 def settings(folder: LabFolder, topology: LabTopology, addons: Collection[Addon]) -> AddonSettings | None:
-    """Return the settings that install those of `addons` that the lab runs for real, or None if there is none.
+    """Return the settings to install `addons`, except those that the lab simulates; None if it simulates all.
 
     The Helm values files are written to `folder`.
     """
@@ -200,7 +200,7 @@ def settings(folder: LabFolder, topology: LabTopology, addons: Collection[Addon]
 
 
 def install(folder: LabFolder, topology: LabTopology, *addons: Addon) -> None:
-    """Run the add-on stage, in the `internet` namespace of a bootstrapped lab. Raises ProvisionError."""
+    """Install `addons` in a bootstrapped lab, except simulated ones. Call in its `internet` network namespace."""
     if chosen := settings(folder, topology, addons):
         # The nodes' kubectl and Helm, with their caches in the lab's directory.
         tools = Path(KubeadmSettings.read(folder).rootfs, "usr/local/bin")

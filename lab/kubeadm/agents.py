@@ -54,7 +54,7 @@ async def listen(listener: socket.socket, host: str, port: int) -> asyncio.Serve
 
 
 async def _pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Copy until EOF. An error aborts the connection."""
+    """Copy bytes from `reader` to `writer` until EOF. An error aborts the writer's connection."""
     with contextlib.suppress(OSError):
         while data := await reader.read(_CHUNK_BYTES):
             writer.write(data)
@@ -95,7 +95,7 @@ def _client(folder: LabFolder, region: LabRegion, identity: ApiIdentity) -> ApiC
 
 
 def main() -> None:
-    """Run until the lab stops."""
+    """Run the API server relays, and the simulated CNI or NetworkPolicy enforcers, until the lab stops."""
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     folder = LabFolder(Path(sys.argv[1]))
     topology = folder.topology()

@@ -15,7 +15,7 @@ TRY_AGAIN_LATER = 11
 
 
 def main() -> int:
-    """Print the result or the error, and return the exit code."""
+    """Forward this CNI call to the lab's CNI server, print its reply, and return 0, or 1 if the reply is an error."""
     try:
         with open("/proc/self/environ", "rb") as environment:  # noqa: PTH123 - no imports
             connection = _socket.socket(_socket.AF_UNIX)

@@ -60,7 +60,7 @@ CNI_PLUGIN = "/opt/lab/cni-plugin"
 
 
 def stand_in_archive() -> bytes:
-    """Return the images of the simulated Calico and Cilium, with the CNI plugin and Cilium's command-line tools."""
+    """Return an OCI archive of the simulated Calico and Cilium images, with the CNI plugin and Cilium's tools."""
     programs = {
         f"usr/local/bin/{name}": _CILIUM_TOOL.read_bytes() for name in ("cilium", "cilium-dbg", "cilium-health")
     }
@@ -70,7 +70,7 @@ def stand_in_archive() -> bytes:
 
 
 def program_layer(programs: Mapping[str, bytes]) -> bytes:
-    """Return a layer with executable files, given by relative path."""
+    """Return an uncompressed image layer (a tar file) of executables; `programs` maps relative paths to contents."""
     return _tar(programs, mode=0o755)
 
 
@@ -105,7 +105,7 @@ def archive(configs: Mapping[str, Mapping[str, Any]] = _CONFIGS, layers: Sequenc
 
 
 def user_directory() -> Path | None:
-    """Return the directory set by `--images` or $MESHPROOF_IMAGES, if any."""
+    """Return the directory of image archives and charts set by `--images` or $MESHPROOF_IMAGES, or None."""
     configured = os.environ.get(IMAGES_VARIABLE)
     return Path(configured).expanduser().resolve() if configured else None
 

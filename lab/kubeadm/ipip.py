@@ -104,7 +104,7 @@ def _has_kernel_device(namespace: str) -> bool:
 
 
 def main(namespaces: Sequence[str]) -> None:
-    """Run until the lab stops."""
+    """Relay IP-in-IP for `tunl0` in these network namespaces until the lab stops; idle if the kernel has IP-in-IP."""
     if _has_kernel_device(namespaces[0]):
         signal.pause()
         return

@@ -50,7 +50,7 @@ _BOOT_POLL_S = 0.25
 
 
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """Return the CNI's objects in creation order."""
+    """Return the Kubernetes objects of a region's simulated Calico or Cilium, in creation order."""
     build = calico.objects if topology.cni is Cni.CALICO_BGP else cilium.objects
     return [_with_plugin(manifest, topology.cni) for manifest in build(topology, region)]
 
@@ -129,12 +129,12 @@ class CniServer:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def run(self) -> None:
-        """Serve until cancelled."""
+        """Answer the node's CNI plugin on its Unix socket until cancelled."""
         async with await asyncio.start_unix_server(self._reply, host_tree(self._node.name) / _SOCKET) as server:
             await server.serve_forever()
 
     async def call(self, variables: Mapping[str, str]) -> dict[str, Any]:
-        """Return the result of the call with these CNI_* environment variables.
+        """Handle a CNI command (ADD, DEL or VERSION) given by its CNI_* environment variables; return the result.
 
         The runtime repeats DEL, and may do so after it has added a new sandbox for a pod of the same name.
         """

@@ -53,7 +53,7 @@ class CniSandbox:
 
     @classmethod
     def parse(cls, cached: str, node_root: Path) -> CniSandbox:
-        """Read a file of libcni's result cache, which has the address well before the pod's status does."""
+        """Parse a pod's entry in libcni's result cache, which has its IP well before the pod's status does."""
         entry = json.loads(cached)
         arguments, interfaces = dict(entry["cniArgs"]), entry["result"]["interfaces"]
         return cls(
@@ -118,7 +118,7 @@ class Enforcer:
         self._loaded: dict[str, tuple[Path, dict[str, str]]] = {}
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Keep the nodes' nftables rules in sync with the cluster's pods and NetworkPolicies until cancelled."""
         changed = asyncio.Event()
         async with asyncio.TaskGroup() as tasks:
             for reflector in self._watched:
@@ -160,7 +160,7 @@ class Enforcer:
 
 
 def _guard_table(pods: list[PodRules]) -> str:
-    """Drop spoofed sources, and all traffic of a pod until its rules are loaded."""
+    """Render the nftables table that drops spoofed source IPs, and all traffic of pods that are not in `pods`."""
     elements = ", ".join(sorted(f'"{pod.device}" . {pod.address}' for pod in pods))
     return f"""\
 table {GUARD_TABLE} {{
@@ -181,7 +181,7 @@ table {GUARD_TABLE} {{
 
 
 def database_policies(plan: Plan, region: RegionPlan) -> list[KubeObject]:
-    """Return the initial policy, without remote pods, for the database and probe namespaces."""
+    """Return the initial database NetworkPolicy, without remote pods, for the database and the probe namespace."""
     namespaces = _namespaces(plan, region)
     policy = kubernetes_policy(plan, policy_in(*namespaces), region, lambda _role, _region: ())
     return [
@@ -197,7 +197,7 @@ def _namespaces(plan: Plan, region: RegionPlan) -> tuple[str, str]:
 async def sync_remote_pods(
     plan: Plan, region: RegionPlan, client: ApiClient, enforcers: Mapping[str, Enforcer]
 ) -> None:
-    """Update the region's annotated policies whenever the pods of the other regions change, until cancelled."""
+    """Keep the remote pod IPs in the region's database NetworkPolicies up to date until cancelled."""
 
     def cidrs(role: PolicyRole, remote: RegionPlan) -> list[str]:
         pods = enforcers[remote.name].pods

@@ -78,7 +78,7 @@ def command(node: LabNode, settings: KubeadmSettings) -> list[str]:
 
 
 def _copy_image(disk: Path) -> None:
-    """Copy the node files with explicit modes: a checkout's depend on its umask, and sshd checks them."""
+    """Copy the bundled `node` directory to a node's disk, with explicit file modes because sshd checks them."""
     shutil.copytree(_HERE / "node", disk)
     for path in (disk, *disk.rglob("*")):
         path.chmod(0o755 if path.is_dir() or path.read_bytes().startswith(b"#!") else 0o644)

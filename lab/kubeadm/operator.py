@@ -23,7 +23,7 @@ _CLUSTER_LABEL = "crdb.cockroachlabs.com/cluster"
 
 
 def convert(items: Iterable[KubeObject], plan: DatabasePlan, region: str) -> Iterator[KubeObject]:
-    """Yield the objects with the database's StatefulSet, Secrets, Services and budget in the operator's form."""
+    """Yield `items`, with the database's objects converted to the form that the CockroachDB operator creates."""
     secrets = {plan.node_secret: NODE_TLS, plan.client_secret: CLIENT_TLS}
     for item in items:
         kind, name, namespace = item["kind"], item["metadata"]["name"], plan.namespace(region)
@@ -50,7 +50,7 @@ def _service_labels(plan: DatabasePlan) -> dict[str, str]:
 
 
 def _port_name(port: KubeObject) -> str:
-    """Return a port's name as the operator has it: "sql" for "grpc", which it keeps for a separate RPC port."""
+    """Return the CockroachDB operator's name for a port: "sql" in place of "grpc", otherwise the same name."""
     return "sql" if port["name"] == "grpc" else str(port["name"])
 
 
@@ -63,7 +63,7 @@ def _certificate_volume() -> KubeObject:
 
 
 def _add_containers(spec: KubeObject, plan: DatabasePlan, region: str) -> None:
-    """Add the init container that writes the locality, and an idle one in place of the certificate reloader."""
+    """Add to a database pod spec an init container that writes the locality, and an idle `cert-reloader` sidecar."""
     mounts = spec["containers"][0].setdefault("volumeMounts", [])
     certificates = [mount for mount in mounts if mount["mountPath"] == plan.certificate_folder]
     locality = {"name": "cockroach-env", "mountPath": "/etc/cockroach-env"}

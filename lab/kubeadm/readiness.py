@@ -118,7 +118,7 @@ def check_routes(node: LabNode, expected: Sequence[IPv4Network]) -> None:
 
 
 def check_operator(cluster: AdminReader, namespace: str) -> None:
-    """Raise NotReadyError until the operator has created the database pod, which no workload's status counts."""
+    """Raise NotReadyError unless the stand-in for the CockroachDB operator has created a database pod."""
     if not cluster.items(f"/api/v1/namespaces/{namespace}/pods?labelSelector=app=cockroachdb"):
         raise NotReadyError(f"{cluster.region}: the operator has created no pod in namespace {namespace}")
 
@@ -188,7 +188,7 @@ def _dns_query(name: str) -> bytes:
 
 
 def check_calico_node(topology: LabTopology, node: LabNode) -> None:
-    """Verify a node's routes and BGP sessions and, on a control plane node, its cluster's federation."""
+    """Raise NotReadyError unless a node's routes, BGP sessions and (on a control plane node) federation are up."""
     blocks = [other.block for other in topology.nodes if other is not node]
     services = [region.plan.service_cidr for region in topology.regions if region.name != node.region]
     check_routes(node, blocks + services)
@@ -226,7 +226,7 @@ def check_federation(topology: LabTopology, region: LabRegion) -> None:
 
 
 def check_cilium_node(topology: LabTopology, node: LabNode) -> None:
-    """Verify a node's routes, tunnels, remote clusters and policy enforcement."""
+    """Raise NotReadyError unless a node's routes, tunnels, remote clusters and policy enforcement are ready."""
     check_routes(node, [other.block for other in topology.nodes])
     check_tunnels(topology, node)
     check_remote_clusters(topology, node)
@@ -289,7 +289,7 @@ def _is_synced(cluster: dict[str, Any]) -> bool:
 
 
 def main(folder: LabFolder, timeout: timedelta = START_TIMEOUT) -> int:
-    """Wait for the lab and return the exit code; on timeout, print the unmet condition to stderr."""
+    """Wait until the lab is ready and return 0; on timeout, print the unmet condition to stderr and return 1."""
     try:
         await_mesh(folder, folder.topology(), timeout)
     except (NotReadyError, UnreadableError) as error:

@@ -81,13 +81,13 @@ _PROGRESS_INTERVAL_S = 5
 
 
 def path() -> Path:
-    """Return the cache path of the root file system, which includes a hash of all build inputs."""
+    """Return the cache path of the lab nodes' root file system, which includes a hash of all build inputs."""
     recipe = repr((_SUITE, _MMDEBSTRAP, _CONDA, _PROGRAMS, distribution("patroni").version))
     return cache_directory() / "kubeadm" / hashlib.sha256(recipe.encode()).hexdigest()[:12]
 
 
 def ensure(progress: Progress) -> Path:
-    """Return the root file system, building it unless it is cached. Requires a host that passes `check_host`.
+    """Return the path of the nodes' root file system, building it unless it is cached. `check_host` must pass.
 
     An interrupted build keeps its downloads and finished stages. Only a stalled download times out.
 

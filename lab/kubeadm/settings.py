@@ -24,7 +24,7 @@ class InstallStage(StrEnum):
 
 @dataclass(frozen=True)
 class KubeadmSettings:
-    """Paths are absolute; `images` is the user's directory of image archives, or empty."""
+    """A lab's launch settings. Paths are absolute; `images` is the user's directory of image archives, or ""."""
 
     rootfs: str
     images: str

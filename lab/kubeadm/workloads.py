@@ -34,7 +34,7 @@ _APPLY = ("kubectl", "apply", "--server-side", "--force-conflicts", "--validate=
 
 
 def install(folder: LabFolder) -> None:
-    """Apply the objects to every cluster. Raises ProvisionError."""
+    """Apply RBAC, storage, the simulated CNI, the database and sample pods to every cluster. Raises ProvisionError."""
     topology = folder.topology()
     StepRunner(folder.logs, NoProgress()).run(
         Step("apply workloads", region.name, partial(_apply, folder, topology, region)) for region in topology.regions
@@ -42,7 +42,7 @@ def install(folder: LabFolder) -> None:
 
 
 def objects(topology: LabTopology, region: LabRegion, secrets: list[KubeObject]) -> list[KubeObject]:
-    """Return the region's objects in creation order."""
+    """Return a region's RBAC, storage, simulated CNI, Secret, database and sample pod objects in creation order."""
     from meshproof.lab.cluster.verifier import verifier_roles  # slow to import, which would delay the nodes
 
     plan = database_of(topology.plan)

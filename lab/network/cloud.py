@@ -67,7 +67,7 @@ def gateway_name(topology: LabTopology, region: str) -> str:
 
 
 def tables(topology: LabTopology, region: LabRegion) -> dict[str, str]:
-    """Render the router's nftables tables, keyed by "FAMILY NAME"."""
+    """Render the nftables tables of a region's VPC router, keyed by "FAMILY NAME"."""
     return {f"bridge {TABLE}": _bridge_table(topology, region), f"ip {TABLE}": _ip_table(topology, region)}
 
 

@@ -110,12 +110,12 @@ class RouterState:
         return str(self.links[device].get("ifalias") or device)
 
     def has_carrier(self, device: str) -> bool:
-        """Return whether the link is up at both ends."""
+        """Return whether the router's network device is up at both ends of its link."""
         return {"UP", "LOWER_UP"} <= set(self.links.get(device, {}).get("flags", ()))
 
 
 def read_state(region: str, output: str) -> RouterState:
-    """Parse the output of `COMMAND`. Raises ValueError if it is incomplete or malformed."""
+    """Parse a VPC router's `ip` and `nft` JSON output (`COMMAND`). Raises ValueError if incomplete or malformed."""
     documents = list(json_documents(output))
     if len(documents) != len(_COMMANDS):
         raise ValueError(f"the router returned {len(documents)} of {len(_COMMANDS)} JSON documents")
@@ -178,7 +178,7 @@ def _vpcs(state: RouterState) -> Iterator[CloudVpc]:
 
 
 def _route_table(state: RouterState) -> RouteTable:
-    """Return the route table, keeping only the preferred (first) route per destination."""
+    """Return a VPC router's routes as a cloud route table, with only the preferred (first) route per destination."""
     routes: dict[IPv4Network, CloudRoute] = {}
     for route in state.routes:
         if route.get("protocol") != "kernel":  # clouds do not list connected routes
@@ -229,7 +229,7 @@ def _peering_ends(cloud: str, state: RouterState, vpc_cidrs: Mapping[str, IPv4Ne
 
 
 def _peering_settings(state: RouterState, device: str) -> tuple[bool, bool]:
-    """Return (allowVirtualNetworkAccess, allowForwardedTraffic), each from its first matching rule."""
+    """Return Azure's (allowVirtualNetworkAccess, allowForwardedTraffic) for a peering, from the router's rules."""
     verdicts: dict[str, bool] = {}
     for rule in state.rules.get(("ip", TABLE, "peerings"), ()):
         matches = {_match_field(match): match for match in _statements(rule, "match")}
@@ -328,7 +328,7 @@ def _statements(rule: Json, kind: str) -> Iterator[Json]:
 
 
 def _match_field(match: Json) -> tuple[str, str]:
-    """Return the left side of a match as (protocol, field) or ("meta", key)."""
+    """Return the field that an nftables JSON match tests, as (protocol, field) or ("meta", key)."""
     left = match["left"]
     if "payload" in left:
         return left["payload"].get("protocol", "raw"), left["payload"].get("field", "")

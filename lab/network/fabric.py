@@ -66,7 +66,7 @@ def namespaces(topology: LabTopology) -> tuple[str, ...]:
 
 
 def build(topology: LabTopology) -> None:
-    """Create the fabric's namespaces in /run/netns and configure them.
+    """Create the network namespaces of the lab's VPC routers, nodes and internet, and connect them.
 
     Raises:
         KernelError: a netlink request or command failed.
@@ -100,7 +100,7 @@ def peering_ends(topology: LabTopology, region: LabRegion) -> Iterator[tuple[Lab
 
 
 def _create_links(topology: LabTopology, region: LabRegion) -> None:
-    """Create the router's bridge and links. Side `a` creates a peering's veth pair; `wide_area` joins TAP devices."""
+    """Create a VPC router's bridge and its links to the region's nodes, the peered VPCs and the internet."""
     with kernel.netlink(region.router) as net:
         net.ip.link("add", ifname=SUBNET_BRIDGE, kind="bridge", br_mcast_snooping=0)
         for node in region.nodes:
@@ -135,7 +135,7 @@ def _configure_router(topology: LabTopology, region: LabRegion) -> None:
 
 
 def _configure_internet(topology: LabTopology) -> None:
-    """Configure the external hosts, with routes to the instances' public addresses only."""
+    """Give the `internet` namespace the external hosts' IPs, and routes to the nodes' public addresses only."""
     with kernel.netlink(INTERNET) as net:
         for address in (EGRESS.address, ADMIN_ADDRESS, UNAUTHORIZED_ADDRESS, RESOLVER):
             net.set_up("lo", IPv4Interface(address))
@@ -156,7 +156,7 @@ def _write_sysctl(key: str, value: str) -> None:
 
 
 def add_native_routes(topology: LabTopology) -> None:
-    """Route the pod and service CIDRs after `build`. The first node's kube-proxy serves the region's ClusterIPs."""
+    """Add routes for all pod and service CIDRs to the VPC routers. ClusterIPs go to their region's first node."""
     for region in topology.regions:
         routes = {node.block: node.address for node in region.nodes}
         routes[region.plan.service_cidr] = region.nodes[0].address

@@ -15,7 +15,7 @@ class SourceAddressHandler(socketserver.BaseRequestHandler):
     request: socket.socket
 
     def handle(self) -> None:
-        """Reply without waiting for a request."""
+        """Send the client its source IP address, without waiting for a request."""
         self.request.sendall(f"{self.client_address[0]}\n".encode())
         self.request.shutdown(socket.SHUT_WR)
         # Closing with unread data would send a RST, which can discard the reply.
@@ -36,7 +36,7 @@ class EgressServer(socketserver.ThreadingTCPServer):
 
 
 def serve() -> None:
-    """Serve in the `internet` namespace until the lab stops."""
+    """Run the egress target, which tells TCP clients their source IP, in the `internet` namespace forever."""
     with netns.inside(INTERNET):
         server = EgressServer((str(EGRESS.address), EGRESS.port), SourceAddressHandler)
     server.serve_forever()

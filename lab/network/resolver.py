@@ -14,7 +14,7 @@ RESOLV_CONF = f"nameserver {RESOLVER}\n"
 
 
 def serve(name: str) -> None:
-    """Exec dnsmasq in the `internet` namespace."""
+    """Replace this process with dnsmasq in the `internet` namespace, resolving only `name`, to the egress target."""
     options = {
         "conf-file": os.devnull,
         "host-record": f"{name},{EGRESS.address}",

@@ -35,7 +35,7 @@ _FRAGMENT_BITS = 0x3FFF
 
 
 def path_of(frame: bytes) -> int:
-    """Return the index of an Ethernet frame's path, by its IPv4 addresses, protocol and, if unfragmented, ports."""
+    """Return the index in `PATH_DELAYS` for an Ethernet frame: a hash of its IPs, protocol and, if any, ports."""
     if frame[12:14] != _IPV4:
         return 0
     packet = frame[_ETHERNET_HEADER : _ETHERNET_HEADER + 64]
@@ -55,7 +55,7 @@ def attach(namespace: str, device: str) -> int:
 
 
 def relay(peers: Mapping[int, int]) -> None:
-    """Copy frames from each file descriptor to its peer, forever."""
+    """Copy Ethernet frames from each TAP file descriptor to its peer, with a wide-area delay and jitter, forever."""
     queue: list[tuple[float, int, int, bytes]] = []
     last: dict[tuple[int, int], float] = {}
     order = count()
@@ -73,7 +73,7 @@ def relay(peers: Mapping[int, int]) -> None:
 
 
 def main(folder: str) -> None:
-    """Run until the lab stops."""
+    """Relay the traffic of all VPC peerings with a wide-area delay until the lab stops."""
     topology = LabFolder(Path(folder)).topology()
     peers: dict[int, int] = {}
     for peering in topology.peerings:

@@ -89,7 +89,7 @@ class PodRules:
 
 
 def policy_table(name: str, pods: Iterable[PodRules], to_host: FilterAction = FilterAction.ACCEPT) -> str:
-    """Return the table in nft syntax.
+    """Render the compiled network policy of a node's pods as an nftables table.
 
     Args:
         name: family and table name, such as "ip calico-policy".
@@ -114,7 +114,7 @@ def policy_table(name: str, pods: Iterable[PodRules], to_host: FilterAction = Fi
 
 
 def _named_sets(chains: Iterable[FilterChain]) -> _Sets:
-    """Name each distinct CIDR set, so that rules with the same peers share one nftables set."""
+    """Return an nftables set name for each distinct set of CIDRs in the chains, so that rules can share sets."""
     names: dict[frozenset[IPv4Network], str] = {}
     for rule in (rule for first in chains for chain in _sequence(first) for rule in chain.rules):
         for cidrs in (rule.match.peers, rule.match.not_peers):
@@ -153,7 +153,7 @@ def _chains(name: str, peer_field: str, first: FilterChain, sets: _Sets) -> Iter
 
 
 def _matches_nothing(match: PacketMatch) -> bool:
-    """Return whether a criterion is empty. Such a rule is omitted, since nft rejects empty anonymous sets."""
+    """Return whether a match has an empty collection of peers or ports, so that no packet can satisfy it."""
     return any(values is not None and not values for values in (match.peers, match.ports, match.source_ports))
 
 

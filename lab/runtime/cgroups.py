@@ -121,7 +121,7 @@ def remove(groups: Iterable[Path]) -> None:
 
 
 def thaw(groups: Iterable[Path]) -> None:
-    """Thaw the frozen cgroups."""
+    """Unfreeze these cgroups and their descendants (cgroup v1 freezer), so that their processes can be killed."""
     for group in groups:
         subprocess.run(["sh", "-c", THAW.format('"$0"'), group], check=False)
 
@@ -170,7 +170,7 @@ def _create(group: Path, weight: int) -> None:
 
 
 def _is_abandoned(group: Path) -> bool:
-    """Return whether the cgroup was left by a lab that was killed together with its reaper."""
+    """Return whether a lab's cgroup is left over: it has no processes and is older than the start-up grace period."""
     try:
         old = time.time() - group.stat().st_mtime > _STARTUP_GRACE_S
         return old and not any(file.read_text() for file in group.rglob("cgroup.procs"))

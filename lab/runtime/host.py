@@ -44,12 +44,12 @@ def check_host() -> None:
 
 
 def sudo_command() -> str:
-    """Return the shell word that runs a command as root: in a clone, a script that leaves no files of root's in it."""
+    """Return the command prefix for running as root: .ci/as-root.sh in a clone of the repository, else "sudo"."""
     return shlex.quote(str(_AS_ROOT)) if _AS_ROOT.exists() else "sudo"
 
 
 def programs(*users: str) -> dict[str, list[str]]:
-    """Return the Debian packages of each program that programs.txt declares for the users, such as "lab"."""
+    """Return the Debian packages of each program, by name, that programs.txt lists for components such as "lab"."""
     rows = map(str.split, Path(__file__).with_name("programs.txt").read_text().splitlines())
     needed = (row for row in rows if row and set(row[0].split(",")) & set(users))
     return {name: row[2:] for row in needed for name in row[1].split("|")}

@@ -58,20 +58,20 @@ def create(name: str) -> None:
 
 
 def delete(name: str) -> None:
-    """Remove the name; the namespace persists while it is in use. Raises FileNotFoundError if it is unknown."""
+    """Remove a network namespace's name; it persists while in use. Raises FileNotFoundError if the name is unknown."""
     target = path(name)
     _libc.umount2(bytes(target), _MNT_DETACH)  # fails harmlessly if the file was never mounted
     target.unlink()
 
 
 def link(name: str, target: Path) -> None:
-    """Give a name to the namespace that is mounted at `target`, taking it from any other."""
+    """Make `name` refer to the network namespace mounted at `target`, replacing any previous use of the name."""
     path(name).unlink(missing_ok=True)
     path(name).symlink_to(target)
 
 
 def unlink(name: str, target: Path) -> None:
-    """Undo `link`, unless another namespace has taken the name since."""
+    """Remove the network namespace name `name`, but only if it is still a link to `target`."""
     if path(name).is_symlink() and path(name).readlink() == target:
         path(name).unlink()
 
@@ -118,7 +118,7 @@ def _setns(fd: int, target: os.PathLike[str] | str) -> None:
 
 
 def _call(function: str, target: os.PathLike[str] | str, *arguments: object) -> None:
-    """Call libc and raise OSError on failure; `os.setns` and `os.unshare` require Python 3.12."""
+    """Call a libc function by name, and raise OSError with `target` as its file name on failure."""
     if getattr(_libc, function)(*arguments) != 0:
         error = ctypes.get_errno()
         raise OSError(error, f"{function}: {os.strerror(error)}", os.fspath(target))

@@ -18,17 +18,17 @@ class LabFolder:
 
     @property
     def state(self) -> Path:
-        """The container's PID and the API server URLs."""
+        """The path of the JSON file with the PID of the lab's container and the API server URLs."""
         return self.path / "state.json"
 
     @property
     def stages(self) -> Path:
-        """One line per start-up stage reached, or the failure."""
+        """The path of the file with one JSON line for each start-up stage reached, or for the failure."""
         return self.path / "stages.jsonl"
 
     @property
     def spec(self) -> Path:
-        """The parameters from which the topology is computed."""
+        """The path of the JSON file with the parameters from which the lab's topology is computed."""
         return self.path / "spec.json"
 
     @property
@@ -48,21 +48,21 @@ class LabFolder:
 
     @property
     def logs(self) -> Path:
-        """One file per component."""
+        """The directory of the lab's logs, with one file per component."""
         return self.path / "logs"
 
     def seed(self, region: str) -> Path:
-        """Return the file with a region's Secrets."""
+        """Return the path of the JSON file with the Secrets that a region's cluster starts with."""
         return self.path / f"seed-{region}.json"
 
     @property
     def ssh(self) -> Path:
-        """The SSH client key and the nodes' public host keys."""
+        """The directory of the SSH client key and the nodes' public host keys."""
         return self.path / "ssh"
 
     @property
     def pki(self) -> Path:
-        """Certificates and keys, 0600."""
+        """The directory of the lab's certificates and keys, which have mode 0600."""
         return self.path / "pki"
 
     def topology(self) -> LabTopology:

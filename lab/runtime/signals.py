@@ -23,7 +23,7 @@ _EXITED = "ZX"
 
 
 def processes(prefixes: Sequence[str]) -> dict[int, str]:
-    """Return {PID: state letter} for the matching pods, without zombies and pause processes."""
+    """Return {PID: state letter} in the netns whose names have a prefix, without zombies and pause processes."""
     namespaces = {
         (entry.stat().st_dev, entry.stat().st_ino)
         for entry in NETNS_DIR.iterdir()
@@ -33,7 +33,7 @@ def processes(prefixes: Sequence[str]) -> dict[int, str]:
 
 
 def send(number: signal.Signals, prefixes: Sequence[str]) -> dict[int, str]:
-    """Send SIGSTOP to the running processes or SIGCONT to the stopped ones, and return those with their states."""
+    """Signal the pods' running (SIGSTOP) or stopped (SIGCONT) processes; return their earlier states by PID."""
     stopping = number is signal.SIGSTOP
     pending = {pid: state for pid, state in processes(prefixes).items() if (state == _STOPPED) != stopping}
     for pid in pending:
@@ -54,7 +54,7 @@ def _processes_in(namespaces: set[tuple[int, int]]) -> Iterator[tuple[int, str]]
 
 
 def _is_pause(status: dict[str, str]) -> bool:
-    """Identify a pause process. Every container has a PID 1, so the name is checked too."""
+    """Return whether the fields of /proc/PID/status are those of a pod's pause process: catatonit as PID 1."""
     return status["NSpid"].split()[-1] == "1" and status["Name"].strip() == "catatonit"
 
 

@@ -23,12 +23,12 @@ _ROUNDS = 5
 
 @cache
 def host_slowdown() -> float:
-    """Return the factor of `slowdown_of` for this host. It is measured once for each process, in about a second."""
+    """Return how many times slower this host is than the reference host. The first call measures for a second."""
     return slowdown_of(time_rounds())
 
 
 def time_rounds() -> list[float]:
-    """Return the seconds that each round takes to compress 1 MB on every core, by the clock that counts stolen time."""
+    """Time several rounds of compressing 1 MB on two cores at once, and return each one's wall-clock seconds."""
     data = " ".join(str(number * number) for number in range(100_000)).encode()
     seconds = []
     with ThreadPoolExecutor(_CORES) as pool:
@@ -40,6 +40,6 @@ def time_rounds() -> list[float]:
 
 
 def slowdown_of(seconds: list[float]) -> float:
-    """Return a factor from 1 to `MAX_SLOWDOWN`, in steps of 0.5 so that the runs on one host have the same budgets."""
+    """Return the median of `seconds` divided by `REFERENCE_S`, in steps of 0.5 from 1 to `MAX_SLOWDOWN`."""
     factor = round(2 * median(seconds) / REFERENCE_S) / 2
     return min(max(1.0, factor), MAX_SLOWDOWN)

@@ -33,7 +33,7 @@ class StageRecord:
 
 
 def record(file: Path, milestone: StageRecord) -> None:
-    """Append the milestone in a single write, so that concurrent writers do not interleave."""
+    """Append a stage record to the file as a JSON line, in one write so that writers do not interleave."""
     line = json.dumps(asdict(milestone)) + "\n"
     descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
     try:
@@ -43,7 +43,7 @@ def record(file: Path, milestone: StageRecord) -> None:
 
 
 def milestones(file: Path) -> tuple[StageRecord, ...]:
-    """Return the milestones recorded so far, or () if the file does not exist."""
+    """Return the stage records in the file, with any failure last; () if the file does not exist."""
     try:
         text = file.read_text()
     except FileNotFoundError:

@@ -201,7 +201,7 @@ class Bench:
         self.verdict_changes |= changed_verdicts(verdicts[0], verdicts[-1])
 
     def mesh(self, nodes: int) -> Measurements:
-        """Time whole runs on a large, distant mesh. All samples share it. Raises BenchError."""
+        """Time whole runs on one simulated three-region mesh with `nodes` nodes per region. Raises BenchError."""
         trees, verdicts = list(self._trees()), []
         with bench_mesh.large_mesh(nodes) as mesh:
             for checkout, samples in trees * self.runs:
@@ -216,13 +216,13 @@ class Bench:
             self.verdict_changes |= changed_verdicts(verdicts[0], run_verdicts)
 
     def faults(self) -> Measurements:
-        """Time runs on the larger of those meshes while one node has a fault."""
+        """Time runs on the largest simulated mesh that has probe agents, while one node has a fault."""
         with bench_mesh.large_mesh(max(bench_mesh.RUN_NODES)) as mesh:
             mesh.prepare(CURRENT)
             yield self.after, bench_mesh.measure_faults(mesh)
 
     def init(self) -> Measurements:
-        """Draft the environment file of a mesh that is too large for agents. All samples share it."""
+        """Time `meshproof init` on a simulated mesh of `SCALE_NODES` nodes per region. All samples share the mesh."""
         trees = list(self._trees())
         with bench_mesh.large_mesh(SCALE_NODES) as mesh:
             for checkout, samples in trees * self.runs:
@@ -230,7 +230,7 @@ class Bench:
                 yield samples, {"init_s": timing.wall_s, "init_cpu_s": timing.cpu_s, "init_mb": timing.peak_mb}
 
     def serial(self) -> Measurements:
-        """Count the requests that wait for each other, with the observers of each tree and a double of the agents."""
+        """Count the requests that each tree's observers send to simulated agents: in sequence, and in total."""
         script = (CURRENT.root / "tests/unit/probes/serial_requests.py").read_text()
         for checkout, samples in self._trees():
             counts = json.loads(checkout.run(checkout.python, "-c", script, str(SCALE_NODES)).output)
@@ -247,7 +247,7 @@ class Bench:
         yield self.after, bench_down.down_ratios(self.before, self.after)
 
     def events(self) -> Measurements:
-        """Count the probes that are sent again while the lab changes. Both trees get the same seeds."""
+        """Count the probes that a run repeats under random cluster events. Both source trees get the same seeds."""
         for checkout, samples in self._trees():
             seed = 1 + len(samples.get("events_exit", ()))
             with self._lab(checkout) as (lab, environment):
@@ -303,7 +303,7 @@ class Bench:
             yield self.after, {f"gather_{cni}_{unit}": value for unit, value in sample.items()}
 
     def tenants(self) -> Measurements:
-        """Gather the inventory and the policies of clusters that are full of other teams' workloads."""
+        """Measure the memory and API requests for gathering inventory and policies among many unrelated pods."""
         for checkout, samples in self._trees():
             yield samples, _gather_among_tenants(checkout, pods=15_000)
         yield self.after, {"tenants_30000_mb": _gather_among_tenants(CURRENT, pods=30_000)["tenants_mb"]}
@@ -322,7 +322,7 @@ class Bench:
             yield samples, {"policy_cpu_s": shared.cpu_s, "policy_cpu_growth": shared.cpu_s / alone.cpu_s}
 
     def database(self) -> Measurements:
-        """Read the placement of a large CockroachDB, and wait for a busy one. Both are doubles."""
+        """Measure the cost of reading a large CockroachDB's placement and of polling a busy one, both simulated."""
         script = (CURRENT.root / "tests/unit/probes/database/cockroachdb/busy_cluster.py").read_text()
         for checkout, samples in self._trees():
             yield samples, json.loads(checkout.run(checkout.python, "-c", script).output.splitlines()[-1])
@@ -396,7 +396,7 @@ def _replay_policy_checks(checkout: Checkout, *, pods: int) -> tuple[Timing, dic
 
 
 def changed_verdicts(before: Mapping[str, str], after: Mapping[str, str]) -> dict[str, tuple[str, str]]:
-    """Return both verdicts of each requirement that differs from the baseline or, in either tree, has failed."""
+    """Return (before, after) by requirement if its verdict has changed, or is now violated or inconclusive."""
     pairs = {name: (before.get(name, "absent"), after.get(name, "absent")) for name in {**before, **after}}
     return {name: (old, new) for name, (old, new) in pairs.items() if (name in before and old != new) or new in FAILED}
 
@@ -435,7 +435,7 @@ def as_data(bench: Bench, host: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def with_earlier_results(data: dict[str, Any], path: Path) -> dict[str, Any]:
-    """Add the metrics of an existing `bench.json` that were not measured again, with their own profile and CPU."""
+    """Return `data` plus the metrics that only the `bench.json` at `path` has, marked with their profile and CPU."""
     earlier = json.loads(path.read_text()) if path.exists() else data
     origin = {"earlier_run": f"{earlier['profile']}, {earlier['machine']['cpu']}"}
     rows = {key: origin | row for key, row in earlier["metrics"].items()} | data["metrics"]
@@ -470,7 +470,7 @@ def _rounded(value: float) -> float:
 
 
 class _Parser(argparse.ArgumentParser):
-    """Exits with the project's usage error code, 4."""
+    """An argument parser that exits with the project's usage error code, 4."""
 
     def error(self, message: str) -> NoReturn:
         self.exit(4, f"{self.prog}: {message}\n")
@@ -483,7 +483,7 @@ def _runs(text: str) -> int:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Parse the arguments, measure, write the reports."""
+    """Run the selected benchmarks, write bench.json and bench.md, and return the exit code."""
     parser = _Parser(prog="bench", description="Measure speed and memory.")
     parser.add_argument("--only", nargs="+", choices=BENCHMARKS, default=list(BENCHMARKS), help="default: all")
     parser.add_argument("--runs", type=_runs, default=1, metavar="N", help="samples per metric (default: 1)")

@@ -105,7 +105,7 @@ class Checkout:
 
     @contextmanager
     def lab(self, profile: str, *options: str) -> Iterator[tuple[str, float]]:
-        """Yield the name of a new lab and the seconds that it took to start."""
+        """Start a lab, yield its name and the seconds that it took to start, and take it down afterwards."""
         name, command = f"bench-{os.getpid()}", (self.python, "-m", "meshproof", "lab")
         try:
             up = self.run(*command, "up", f"lab:{profile}", "--name", name, *options)

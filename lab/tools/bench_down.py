@@ -31,7 +31,7 @@ _WITH_TIMES = '{ echo; "$@" 2>&1; } | while IFS= read -r line; do echo "$(date +
 
 
 def measure_down(trees: Sequence[Checkout], lab: str, runs: int) -> Iterator[tuple[Checkout, dict[str, float]]]:
-    """Yield `runs` samples of each tree, in turns: healthy, and with each failure of a worker.
+    """Time `runs` runs of each source tree on the healthy lab and with each failure of a worker; yield samples.
 
     A failure is planted once, except that the worker is unplugged just before each run.
     The last tree is the working tree. Only it also runs with a region powered off.
@@ -80,7 +80,7 @@ def measure_down(trees: Sequence[Checkout], lab: str, runs: int) -> Iterator[tup
 
 
 def down_ratios(before: dict[str, list[float]], after: dict[str, list[float]]) -> dict[str, float]:
-    """Compare the medians of the samples of `measure_down`. `before` is empty without a baseline."""
+    """Return ratios of median run times by metric name: mostly working tree (`after`) to baseline (`before`)."""
     pairs = {
         "down_healthy_share": (after["down_healthy_s"], before.get("down_healthy_s")),
         "down_port_share": (after["down_port_s"], before.get("down_port_s")),
@@ -94,7 +94,7 @@ def down_ratios(before: dict[str, list[float]], after: dict[str, list[float]]) -
 
 @dataclass(frozen=True)
 class _PreventEvictions:
-    """Keep the pods on a node that is not Ready. After five minutes, later samples would find them elsewhere."""
+    """A fault step that keeps pods on a node that is not Ready, by removing their `tolerationSeconds`."""
 
     node: LabNode
 
@@ -147,7 +147,7 @@ def _run(
     exit_codes: set[int],
     cause: re.Pattern[str],
 ) -> tuple[float, float]:
-    """Return the seconds until the end of the README's command, and until it printed the `cause`."""
+    """Time `meshproof run`; return the seconds until its end, and until it printed `cause` (or else ended)."""
     command = (checkout.python, "-m", "meshproof", "run", str(access.environment), "--reports", str(reports))
     timing = checkout.run("sh", "-c", _WITH_TIMES, "sh", "env", f"KUBECONFIG={access.kubeconfig}", *command)
     report = reports / "latest/compliance.json"

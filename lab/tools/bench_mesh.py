@@ -73,7 +73,7 @@ class MeshRun:
 
 @dataclass(frozen=True)
 class LargeMesh:
-    """A running mesh. `pid` is a process in the network namespace of its router."""
+    """A running simulated multi-region mesh for benchmarks. `pid` is a process in its router's network namespace."""
 
     folder: Path
     pid: int
@@ -83,12 +83,12 @@ class LargeMesh:
         return tree.run("nsenter", f"--target={self.pid}", "--net", *argv, accept=accept)
 
     def meshproof(self, tree: Checkout, kubeconfig: str, *arguments: str, accept: Sequence[int] = (0,)) -> Timing:
-        """Run a tree's command with one of the folder's kubeconfigs."""
+        """Run a source tree's `meshproof` command on the router, with the named kubeconfig of the mesh's folder."""
         program = "env", f"KUBECONFIG={self.folder / kubeconfig}", tree.python, "-c", WITH_PEAK, "-m", "meshproof"
         return self.command(*program, *arguments, tree=tree, accept=accept)
 
     def init(self, tree: Checkout) -> Timing:
-        """Write the environment file."""
+        """Run a source tree's `meshproof init` to write the mesh's environment file, and return its timing."""
         self._environment.unlink(missing_ok=True)
         contexts = (f"--context={region.name}" for region in REGIONS)
         return self.meshproof(tree, servers.KUBECONFIG, "init", *contexts, "-o", str(self._environment))
@@ -114,7 +114,7 @@ class LargeMesh:
 
     @contextmanager
     def fault(self, name: str) -> Iterator[None]:
-        """Plant one of `FAULTS`."""
+        """Plant the named fault of `FAULTS` for the duration of the block."""
         plant, heal = FAULTS[name]
         self.command(*plant.split())
         try:
@@ -123,7 +123,7 @@ class LargeMesh:
             self.command(*heal.split())
 
     def dropped_packets(self) -> int:
-        """Return how many packets between regions the relay has lost, which is a fault of the benchmark."""
+        """Return how many packets the relay between the regions has dropped. Any drop invalidates the benchmark."""
         (link,) = json.loads(self.command("ip", "-json", "-stats", "link", "show", network.DEVICE).output)
         return link["stats64"]["tx"]["dropped"]
 
@@ -150,7 +150,7 @@ def large_mesh(nodes: int) -> Iterator[LargeMesh]:
 
 
 def measure_faults(mesh: LargeMesh) -> Sample:
-    """Run the working tree with each fault. Raises BenchError unless its node is the only cause."""
+    """Return the seconds of a run with each of `FAULTS`. Raises BenchError unless it blames only the faulty node."""
     sample, node = {}, _REGION.node_name(_NODE)
     for name in FAULTS:
         with mesh.fault(name):

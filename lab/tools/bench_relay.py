@@ -15,7 +15,7 @@ _CONNECTIONS: set[object] = set()
 
 
 async def _forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, delay: float, earliest: float) -> None:
-    """Copy one direction. Reading continues during the delay, so that delays do not add up."""
+    """Copy data from `reader` to `writer`, each chunk `delay` seconds late, without adding up the delays."""
     loop = asyncio.get_running_loop()
     in_flight: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue()
 
@@ -61,5 +61,5 @@ async def _relay(
 
 
 async def start_relay(host: str, port: int, target_port: int, round_trip: timedelta = ROUND_TRIP) -> asyncio.Server:
-    """Serve `port`, from which another port of the same host is `round_trip` away."""
+    """Start a TCP relay from `port` to `target_port` of the same host that adds a delay of `round_trip`."""
     return await asyncio.start_server(partial(_relay, host, target_port, round_trip.total_seconds()), host, port)

@@ -65,7 +65,7 @@ def _pod(team: str, app: str, replica: int, address: IPv4Address) -> KubeObject:
 
 
 def add_tenants(recording: Path, copy: Path, pods: int) -> None:
-    """Copy a recording, with that many more pods per region in its policy facts. Any version can replay its own."""
+    """Copy a recording, and add `pods` unrelated pods per region, with their objects, to its policy facts."""
     shutil.copytree(recording, copy, ignore=shutil.ignore_patterns("manifest.json"))
     text = "".join(gzip.decompress(path.read_bytes()).decode() for path in recording.glob("facts/*.gz"))
     used = set(text.replace("/", '"').split('"'))
@@ -96,7 +96,7 @@ def _fact_rows(item: KubeObject) -> Iterator[tuple[str, dict[str, Any]]]:
 
 
 class ApiDouble(ThreadingHTTPServer):
-    """Serves cluster-wide lists with `limit`, `continue` and gzip, watches without events, and dry runs.
+    """A fake Kubernetes API server for cluster-wide lists (paged, gzipped), watches without events, and dry runs.
 
     Attributes:
         requests: (method, path, query, bytes of the response) of each request but watches.
@@ -129,7 +129,7 @@ class ApiDouble(ThreadingHTTPServer):
             self.server_close()
 
     def page(self, path: str, query: dict[str, str]) -> str:
-        """Return the response to a list request. No selector matches another team's objects."""
+        """Return the JSON of one page of a list request. A request with a label selector gets no items."""
         items = [] if "labelSelector" in query else self.collections[path]
         start = int(query.get("continue", 0))
         end = start + int(query.get("limit", len(items)))

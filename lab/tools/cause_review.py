@@ -56,7 +56,7 @@ def _names_only_others(text: str, names: Iterable[str], planted: Collection[str]
 
 
 def review_incident(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list[str]]:
-    """Judge the causes in a compliance.json, given a fault with `names`.
+    """Judge whether the causes in a compliance.json describe an incident: a fault with `names` to match.
 
     Returns:
         Whether the first cause has those names, and each further part of the fault is a cause too; and the requirements
@@ -80,7 +80,7 @@ def review_incident(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list
 
 
 def review_setup(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list[str]]:
-    """Judge the causes in a compliance.json, given a fault with `left_out`.
+    """Judge whether the causes in a compliance.json name the set-up step that a fault has `left_out`.
 
     Returns:
         Whether the run failed, with that step and the fault's `names` in its first cause; and the requirements of the
@@ -97,7 +97,7 @@ def review_setup(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list[st
 
 
 def run_confirm(command: str) -> CommandOutput | None:
-    """Run a report's `confirm` as a user's shell would. Return None, and run nothing, if it does not stay in a lab."""
+    """Run a report's `confirm` command in a shell; return None, and run nothing, unless all parts are `lab exec`."""
     parts = re.split(r"\n| \|\| | && | ; ", command)
     if not all(part.startswith(LAB_EXEC) for part in parts):
         return None
@@ -120,14 +120,14 @@ def run_script(command: str, parts: int = 1) -> CommandOutput:
 
 
 def judge_confirm(with_fault: CommandOutput | None, without_fault: CommandOutput | None) -> str:
-    """Return `SHOWS_FAULT` if two results of `run_confirm` differ in more than times, counters and order."""
+    """Return `SHOWS_FAULT` if a command's two outputs differ, else `SAME_RESULT`; `OUTSIDE_LAB` if one is None."""
     if with_fault is None or without_fault is None:
         return OUTSIDE_LAB
     return SHOWS_FAULT if stable_difference(without_fault, with_fault) else SAME_RESULT
 
 
 def stable_difference(before: CommandOutput, after: CommandOutput) -> list[str]:
-    """Return the lines of only one result, with "-" or "+" as in a diff, and without their times and counters."""
+    """Return the lines that only one of two outputs has, with "-" or "+" as in a diff, ignoring times and counters."""
     old, new = _stable_lines(before), _stable_lines(after)
     return [*(f"- {line}" for line in old - new), *(f"+ {line}" for line in new - old)]
 

@@ -29,7 +29,7 @@ class DefaultAccess:
 def default_access(
     admin: RunningLabAdmin, folder: Path, *, python: str = sys.executable, root: Path = IMPORT_ROOT
 ) -> Iterator[DefaultAccess]:
-    """Run `init`, `rbac --apply` and `kubeconfig`. These replace the lab's own roles, which it gets back at the exit.
+    """Run `init`, `rbac --apply` and `kubeconfig` on a lab, and yield the files; restore its own roles at the exit.
 
     Args:
         admin: of a lab with a database.
@@ -59,7 +59,7 @@ def default_access(
 
 
 def _copy_certificates(admin: RunningLabAdmin, folder: Path) -> Path:
-    """Name the files as `cockroach cert` does."""
+    """Copy the database's CA and root login to `folder`, named as `cockroach cert` does; return the folder."""
     login = database_access(admin.pki)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     files = {"ca.crt": login.ca_file, "client.root.crt": login.certificate, "client.root.key": login.key}

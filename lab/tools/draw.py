@@ -57,7 +57,7 @@ NODE_LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 
 @dataclass
 class Result:
-    """A line of `trials.jsonl`.
+    """The result of one run with randomly drawn failures, stored as a line of `trials.jsonl`.
 
     Attributes:
         name: REGION.FAILURE, or two of them joined by "+".
@@ -82,7 +82,7 @@ class Result:
 
 
 def draw(names: Sequence[str], exits: Mapping[str, int | None], options: argparse.Namespace) -> list[str]:
-    """Return the names of the trials.
+    """Draw failures at random, and return the name of each trial: REGION.FAILURE, or two of them joined by "+".
 
     Args:
         names: REGION.FAILURE of all that the lab can have.
@@ -167,7 +167,7 @@ def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Iterator[Res
 
 
 def _run_trials(options: argparse.Namespace, scratch: Path, log: Path) -> Iterator[Result]:
-    """Yield the results. A temporary lab that does not recover from a failure is replaced."""
+    """Run the selected trials and yield the result of each. A temporary lab that does not recover is replaced."""
     earlier = list(map(json.loads, log.read_text().splitlines())) if log.exists() else []
     queue: deque[str] | None = None
     while queue is None or queue:

@@ -11,10 +11,10 @@ UNPLACED, WRONG = "without a single hop", "at a WRONG hop"
 
 
 def judge_placement(planted: Collection[str], traces: Iterable[TraceEntry]) -> str:
-    """Return WRONG if a trace names only hops without a fault, and RIGHT if each fault is the only hop of a trace.
+    """Rate how exactly the traces locate the hops of the planted faults: RIGHT, AMONG_TWO, UNPLACED or WRONG.
 
-    `AMONG_TWO` allows a second hop in those traces. `planted` has values of `Fault.hop`. A packet that is changed and
-    then lost counts where it was changed.
+    WRONG: a trace names only hops without a fault. RIGHT: each fault is the only hop of a trace; AMONG_TWO: or one of
+    two. `planted` has values of `Fault.hop`. A packet that is changed and then lost counts where it was changed.
     """
     named = [_names(trace, trace.loss) for trace in traces if trace.loss]
     if any(hops.isdisjoint(planted) for hops in named):

@@ -112,7 +112,7 @@ class FaultTrial:
 
 @dataclass
 class ProofRecord:
-    """The results of a run.
+    """The results of a fault injection run, which are written to `proof.json` and `proof.md` in `folder`.
 
     Attributes:
         selected: (profile, name) of each fault to try.
@@ -126,7 +126,7 @@ class ProofRecord:
     baseline: dict[str, dict[str, str]] = field(default_factory=dict)
 
     def resume(self, *, narrow: bool, default_tier: bool = False) -> None:
-        """Load the earlier trials, if there are any.
+        """Load the earlier trials and the baseline from the folder's `proof.json`, if it exists.
 
         Raises:
             ValueError: they are malformed, or have another scope, so that continuing would overwrite them.

@@ -48,7 +48,7 @@ _LAB_REGIONS = 3
 
 
 def published_trials() -> list[FaultTrial]:
-    """Read `TRIALS`."""
+    """Return the published fault injection trials, from docs/internals/trials.jsonl."""
     return [FaultTrial(**json.loads(line)) for line in TRIALS.read_text().splitlines()]
 
 
@@ -70,7 +70,7 @@ def unproven(trials: Iterable[FaultTrial]) -> list[str]:
 
 
 def _proven(trials: Iterable[FaultTrial]) -> set[str]:
-    """Return the requirements with a passed trial, except at the default tier, where any may have found the fault."""
+    """Return the requirements with a passed trial. Default-tier trials, which any check can pass, do not count."""
     return {trial.requirement for trial in trials if trial.passed and not trial.default_tier}
 
 
@@ -162,7 +162,7 @@ def _json_line(trial: FaultTrial) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Write `TRIALS`, and return the exit code."""
+    """Merge the given proof.json files into docs/internals/trials.jsonl, and return the exit code."""
     parser = argparse.ArgumentParser(prog="proof-table", description="Publish the results of `make prove`.")
     parser.add_argument("files", nargs="*", type=Path, metavar="PROOF_JSON", help="results to add, oldest first")
     try:

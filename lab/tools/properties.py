@@ -25,7 +25,7 @@ _OPENS_PORTS = re.compile(r"delete-(\w*networkpolicies|daemonsets-(calico|cilium
 
 @dataclass(frozen=True)
 class Trial:
-    """A run with the lab's state before and after it. A property relies only on what both measurements agree on."""
+    """A run during planted failures, with its report and the lab's health as measured before and after it."""
 
     failures: Sequence[Failure]
     before: LabHealth
@@ -42,7 +42,7 @@ class Trial:
 
     @property
     def items(self) -> list[str]:
-        """The text of each cause, and of each thing that the report says prevents observation."""
+        """The texts of the report's causes that fail the gate, and of its obstacles to observation."""
         causes = [" ".join((*cause.where, cause.observed, cause.text)) for cause in self.causes]
         return causes + [f"{gap.subject} {gap.observed}" for gap in self.report.obstacles]
 
@@ -52,13 +52,13 @@ class Trial:
         return not (is_network_working and health.are_nodes_ready and health.members == self.members)
 
     def names(self, failure: Failure, text: str) -> bool:
-        """Return whether a text names a failure's region and, unless that cluster is silent, one of its names."""
+        """Return whether a text names a failure's region and, if that cluster's API responds, one of its `names`."""
         is_silent = failure.region in (*self.before.silent_clusters, *self.after.silent_clusters)
         return failure.region in text and (is_silent or any(name in text for name in failure.names))
 
 
 def store_trial(trial: Trial, recording: Path) -> None:
-    """Write what the lab knows of a trial beside its recording, so that a replay can be judged. Raises OSError."""
+    """Write a trial's failures and health measurements into its recording, to judge a replay. Raises OSError."""
     failures = [asdict(replace(failure, steps=())) for failure in trial.failures]
     data = {"failures": failures, "health": [asdict(trial.before), asdict(trial.after)], "members": trial.members}
     write_json(recording / FILE, data)
@@ -72,7 +72,7 @@ def read_trial(recording: Path, report: Compliance) -> Trial:
 
 
 def broken_properties(trial: Trial) -> list[str]:
-    """Return "PROPERTY: what was seen" for each property that does not hold."""
+    """Return "PROPERTY: what was seen" for each way in which the trial's report misjudges the planted failures."""
     return [*_gate(trial), *_causes(trial), *_advice(trial), *_answers(trial)]
 
 

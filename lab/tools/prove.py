@@ -147,7 +147,7 @@ class SuiteRun:
         }
 
     def violations(self, requirement: str) -> list[Finding]:
-        """Return a requirement's violations that are not waived. Only the evidence tells them from gaps."""
+        """Return a requirement's violations that are not waived, read from the verdict.json files of the run."""
         paths = (evidence["path"] for row in self.rows if row["id"] == requirement for evidence in row["evidence"])
         files = (self.folder / path for path in paths if path.endswith("/verdict.json"))
         measured = (from_json(Verdict, file.read_bytes()) for file in files)
@@ -162,7 +162,7 @@ class SuiteRun:
         return sorted({str(finding.subject) for finding in self.violations(requirement)})
 
     def has_found(self, fault: Fault) -> bool:
-        """Return whether all of `must_violate` are violated, the first where the fault is. Prints any other place."""
+        """Return whether the run violated all of the fault's `must_violate`, its own requirement at the right place."""
         if any(self.failing.get(requirement) != Outcome.VIOLATED.value for requirement in fault.must_violate):
             return False
         if any(row["id"] in fault.harm and row["advisory"] for row in self.rows):
@@ -189,7 +189,7 @@ class SuiteRun:
 
     @property
     def blocking_causes(self) -> list[dict[str, Any]]:
-        """The `causes` that fail the gate, themselves or by their effects. A healthy lab has advisories too."""
+        """The report's causes that fail the gate, themselves or by their effects."""
         return [cause for cause in self.causes if self.blocking.keys() & {cause["requirement"], *cause["explains"]}]
 
     @property
@@ -332,7 +332,7 @@ class TrialLab:
         return process.returncode
 
     def run_baseline(self) -> dict[str, str]:
-        """Run all checks without a fault and return those that pass, with their requirement ids; none with `access`.
+        """Run the suites without a fault; return requirement ids by passing check, or {} if `access` is set.
 
         Raises:
             FaultError: a requirement failed.
@@ -439,7 +439,7 @@ class TrialLab:
         return {command: run_confirm(command) for command in commands}
 
     def _await_probe_pods(self) -> None:
-        """Wait for the end of a run's pods: their routes and addresses would differ without any fault."""
+        """Wait until a run's probe pods are gone, because their routes would make two outputs of a command differ."""
 
         def has_probe_pods(region: LabRegion) -> bool:
             pods = self.admin.get(region.name, f"/api/v1/pods?labelSelector={OWNED}%3Dtrue")
@@ -498,7 +498,7 @@ class TrialLab:
         return trial
 
     def _evaluate_as_user(self, trial: FaultTrial, fault: Fault, run: SuiteRun) -> FaultTrial:
-        """Judge what the user reads, whichever requirement has found the fault. The lab must have been healed."""
+        """Return the trial, judged by the causes that fail the default gate. The lab must have been healed."""
         causes = run.blocking_causes
         layers = [cause["layer"] for cause in causes if cause["layer"]]
         planted = {part.layer.value for part in fault.parts or (fault,)}
@@ -516,7 +516,7 @@ class TrialLab:
         )
 
     def compare_confirms(self, name: str, outputs: Mapping[str, CommandOutput | None]) -> Iterator[tuple[str, str]]:
-        """Run each command again, without the fault. Keep the difference, which a reader may find to be incidental."""
+        """Rerun each command without the fault, save the diff to its earlier output, and yield (command, judgement)."""
         for number, (command, with_fault) in enumerate(outputs.items(), start=1):
             without_fault = run_confirm(command)
             if with_fault and without_fault:
@@ -547,7 +547,7 @@ class TrialLab:
         return (*plugin, *(f"--follows={requirement}" for requirement in sorted(fault.follows)), *ports, *without)
 
     def save_evidence(self, run: SuiteRun, name: str, requirements: Iterable[str]) -> Path:
-        """Save a run's output and the lab's logs, because the result may not be reproducible."""
+        """Copy a run's output and the lab's logs to the evidence directory `name`, and return that directory."""
         directory = self._evidence / self.profile / name
         shutil.rmtree(directory, ignore_errors=True)
         shutil.copytree(run.folder, directory, ignore=shutil.ignore_patterns("fleet.json", "environment", ".*"))

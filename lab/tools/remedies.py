@@ -27,7 +27,7 @@ _SCRIPT_TIMEOUTS = 5
 
 @dataclass(frozen=True)
 class RunPrinted:
-    """Run the script of a report. Healing deletes what it created; the fault's own steps restore what it changed."""
+    """A fault step that runs a report's fix script. Healing deletes the objects that the script created."""
 
     script: str
 
@@ -54,7 +54,7 @@ def _run(script: str) -> None:
 
 
 def printed_steps(cause: Mapping[str, Any], lab: LabTopology) -> list[Step]:
-    """Return the steps that run the script of a cause in compliance.json, and add the rules that it says to check."""
+    """Return lab steps that apply the advice of a cause in compliance.json: its script and its firewall rules."""
     steps: list[Step] = []
     needs_helm = cause["step"] and SetupStep(cause["step"]).shares_identities  # Cilium's stand-in has no release
     if cause["apply"] and not needs_helm:
@@ -68,7 +68,7 @@ def printed_steps(cause: Mapping[str, Any], lab: LabTopology) -> list[Step]:
 def describe_trial(
     fault: Fault, cause: Mapping[str, Any], with_fault: CommandOutput | None, exit_code: int
 ) -> dict[str, Any]:
-    """Return the content of trial.json (tests/cases/fixes), after a cause's script has run. It runs the script again.
+    """Run a cause's fix script a second time, and return the content of trial.json (tests/cases/fixes).
 
     Args:
         fault: what was planted.

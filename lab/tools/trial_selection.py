@@ -20,7 +20,7 @@ DESELECTED_FILE = "deselected.json"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the options."""
+    """Add the pytest options --disruptive-of, --follows and --without."""
     parser.addoption(
         "--disruptive-of",
         metavar="ID",
@@ -32,7 +32,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselect checks and record their requirements."""
+    """Deselect the checks that a trial skips, and write their requirements to the run's deselected.json."""
     exempt, areas = config.getoption("--disruptive-of"), {*config.getoption("--without")}
     # The guard would refuse the disruption under test if one of these found the planted fault first.
     preconditions = {

@@ -29,7 +29,7 @@ _NEXT_CHECKS = {
 
 
 def down_by_phase(pod: Pod | DatabasePod, workload: str = "") -> Down:
-    """Describe a pod that is not Ready, and whose reason was not read."""
+    """Return a `Down` for an unready pod from its phase alone: NOT_READY if it is Running, otherwise STARTING."""
     problem = Problem(State.NOT_READY if pod.phase == "Running" else State.STARTING)
     return Down(pod.region, "pod", pod.namespace, pod.name, problem, workload, pod.node or "")
 

@@ -10,7 +10,7 @@ The Helm chart renews 365-day certificates with 2 % left, and 28-day ones with 7
 
 
 def min_leaf_validity(lifetime: timedelta, budget: timedelta, *, renewed: bool) -> timedelta:
-    """Return how long a leaf certificate must remain valid. `renewed`: it may be renewed automatically."""
+    """Return the validity that a leaf certificate must have left: `budget`, or less if short-lived or `renewed`."""
     if lifetime < budget:
         return lifetime * SHORT_LIVED_MARGIN
     return min(budget, lifetime * RENEWED_MARGIN) if renewed else budget

@@ -34,7 +34,7 @@ _CAUSES = (
 
 
 def ready_remotes(remotes: Iterable[RemoteCluster], region: str, node: str) -> frozenset[str]:
-    """Return the remote clusters that are ready on the node's agent, or cluster-wide if agents report none."""
+    """Return the remote clusters that a node's agent reports as ready; without agent reports, the cluster's own."""
     links = [link for link in remotes if link.region == region]
     by_agents = any(link.node for link in links)
     return frozenset(link.remote for link in links if link.ready and link.node == (node if by_agents else None))
@@ -56,7 +56,7 @@ CANNOT_RECONNECT = "reported as connected, but a new connection fails"
 
 
 def slow_reconnect_gaps(plan: Plan, federation: Federation) -> list[Finding]:
-    """Return a gap for each timeout that the handshakes and the established connection contradict."""
+    """Return a gap for each remote cluster to which a new connection timed out after its handshakes succeeded."""
     return [
         Finding(
             PathRef(RegionRef(link.region), remote_ref(plan, link.remote)),

@@ -11,7 +11,7 @@ _READ_LOG = NextCheck("Read that container's log, with `kubectl logs --previous`
 
 
 def check_crashes(facts: Crashes, purpose: PodPurpose) -> Verdict:
-    """Report a crash during the run as a violation, and a recent one as a remark."""
+    """Return a verdict on the pods of a purpose: a crash during the run is a violation, an earlier one a remark."""
     expected, what = f"no {purpose.value} container crashes during the run", f"{purpose.value} pods"
     pods = [pod for pod in facts.pods if pod.purpose is purpose]
     if not pods and not facts.gaps:

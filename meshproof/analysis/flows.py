@@ -24,7 +24,7 @@ _FAILURES = (ProbeOutcome.REFUSED, ProbeOutcome.DROPPED, ProbeOutcome.PROHIBITED
 
 
 class FlowLayer(Enum):
-    """Where an open flow fails. Of several failures, the first in this order is reported."""
+    """The layer in which a flow that must be open fails. Of several failures, the first in this order is reported."""
 
     DNS = "DNS"
     POLICY = "policy rule"
@@ -41,7 +41,7 @@ class FlowLayer(Enum):
 
 @dataclass(frozen=True)
 class FlowVerdict:
-    """The result of a flow from one region: met, violated or inconclusive, by its worst connection, `probe`.
+    """A declared flow's result from one region: met, violated or inconclusive, by its worst connection, `probe`.
 
     `alike` has all connections with that outcome.
     """
@@ -71,7 +71,7 @@ _Result = tuple[Outcome, str, FlowLayer | None]
 
 
 class FlowEvaluator:
-    """Evaluates probes of the declared flows. The policies explain results, and decide whether a test pod counts."""
+    """Turns the probes of the declared flows into verdicts, and uses the network policies to explain the results."""
 
     def __init__(self, plan: Plan, flows: Flows, policies: Policies) -> None:
         self._plan, self._flows = plan, flows
@@ -246,7 +246,7 @@ class FlowEvaluator:
         return ""
 
     def _witnesses(self, probe: ObservedFlow) -> list[ObservedFlow]:
-        """Return the probes that show that the target would have answered. With TCP, any port shows that."""
+        """Return the other probes that the target of `probe` answered: on any port for TCP, else on the same port."""
         return [
             other
             for other in sorted(self._trials, key=lambda other: other.source.region != probe.source.region)
@@ -268,7 +268,7 @@ class FlowEvaluator:
         return f"no pod traffic passes between {path.source.node} and {path.target.node}"
 
     def _unrepresentative(self, attempt: FlowAttempt) -> str:
-        """Return why the sender's result may not be that of the real pod that it represents; "" if it is."""
+        """Return why policy may treat the sending pod unlike the real pod that it stands for; "" if it does not."""
         if attempt.original is None:
             return ""
         real = self._flows.participants[attempt.original]
@@ -285,7 +285,7 @@ class FlowEvaluator:
         return ""
 
     def _is_predictable(self, probe: ObservedFlow) -> bool:
-        """Return whether a probe's target is no ClusterIP. Policy applies only to the backends of a Service."""
+        """Return whether policy can be evaluated for a probe, which is so unless its target is a ClusterIP."""
         return not any(probe.target.address in region.service_cidr for region in self._plan.regions)
 
     def _prediction(self, probe: ObservedFlow) -> str:

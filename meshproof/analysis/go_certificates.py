@@ -33,7 +33,7 @@ def go_rejection(certificate: Certificate, *, is_anchor: bool) -> str:
 
 
 def _rejection_in_chain(certificate: Certificate, handshake: PresentedChain, tls: Tls) -> str:
-    """Return why Go rejects a certificate together with its issuer or its leaf, or ""."""
+    """Return why Go rejects a certificate because of the other certificates in its chain, or ""."""
     # With client.node.crt, the served certificate is not used as a client's. Only the Secrets tell.
     is_client = not tls.handshakes_only and not any(secret.entry == "client.node.crt" for secret in tls.secrets)
     if (
@@ -51,7 +51,7 @@ def _rejection_in_chain(certificate: Certificate, handshake: PresentedChain, tls
 
 
 def rejected_by_go(tls: Tls) -> list[Finding]:
-    """Return a finding for each such certificate on the way from a SQL port to its trust anchor."""
+    """Return a finding for each certificate in the chains of the database's SQL ports that Go's TLS library rejects."""
     findings: dict[str, Finding] = {}
     for handshake in tls.presented:
         if handshake.port is not DatabasePort.SQL or not handshake.chain:

@@ -27,7 +27,7 @@ class ProbedAddresses:
 
 
 def probed_addresses(matrix: ReachabilityMatrix) -> defaultdict[NodeKey, ProbedAddresses]:
-    """Return the conclusive results by node. A probe counts for both ends, because the reply needs a route too."""
+    """Return, by node, the remote pod addresses with which probes passed or failed. A probe counts for both ends."""
     probed: defaultdict[NodeKey, ProbedAddresses] = defaultdict(ProbedAddresses)
     for source, target, _, passed in cross_region_probes(matrix):
         probed[source.region, source.node].add(target.address, passed=passed)

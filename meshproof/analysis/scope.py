@@ -50,7 +50,7 @@ def is_component(labels: Iterable[tuple[str, str]]) -> bool:
 
 
 def component_of(labels: Iterable[tuple[str, str]]) -> str:
-    """Return the name by which `is_component` recognizes a pod, or ""."""
+    """Return the name of the CNI or DNS component in a pod's labels, such as "calico-node"; "" for other pods."""
     return min((value for key, value in labels if key in _NAME_LABELS and value.startswith(_COMPONENTS)), default="")
 
 
@@ -81,10 +81,10 @@ def is_declared_service(plan: Plan, namespace: str, name: str) -> bool:
 
 
 def restrict_inventory(inventory: Inventory, plan: Plan, unobserved: Iterable[Pod] = ()) -> Inventory:
-    """Omit other teams' Services, and reduce their pods to addresses.
+    """Return the inventory without other teams' Services, and with only the addresses of their pods.
 
     Whoever owns it, an object stays if its address is outside the planned CIDRs, which is a fault of the cluster's
-    IPAM, or if it can interfere with a node: the agent of a CNI plugin, or a pod with a host port of etcd.
+    IPAM, or if it is the node agent of a CNI plugin.
     The `unobserved` pods, of nodes that are excluded or down, are also reduced to their addresses.
     """
     namespaces = {(region.name, name) for region in plan.regions for name in mesh_namespaces(plan, region.name)}

@@ -87,7 +87,7 @@ class FieldChange:
 
 @dataclass(frozen=True)
 class PointResult:
-    """What one point captured: a packet of each attempt that passed it. `number` is an index into `ROUND_TRIP`."""
+    """The packets seen at one capture point, one per connection attempt. `number` is an index into `ROUND_TRIP`."""
 
     number: int
     observable: bool
@@ -96,7 +96,7 @@ class PointResult:
 
 @dataclass(frozen=True)
 class TraceResult:
-    """The analysis of a trace. `loss` is the most frequent one, which ended `lost` of the attempts.
+    """Where a traced flow's packets are lost or rewritten. `lost` counts the attempts that ended with `loss`.
 
     Without capture, it has no `points` and no `changes`, and `error` is the probe whose ICMP error shows the hop.
     """
@@ -111,7 +111,7 @@ class TraceResult:
 
 
 def analyse_trace(trace: Trace) -> TraceResult:
-    """Return where the flow is lost and changed."""
+    """Return the hops at which a traced flow's packets are lost, and the header fields rewritten on the way."""
     path = _Path(trace)
     if trace.ttl:
         return _analyse_without_capture(trace, trace.ttl, path)
@@ -129,7 +129,7 @@ def analyse_trace(trace: Trace) -> TraceResult:
 
 
 def _most_frequent_loss(trace: Trace, path: "_Path") -> tuple[Loss | None, int]:
-    """Return the loss that ended most attempts, and how many it ended; (None, 0) if they are too few."""
+    """Return where most failed attempts were lost, and their number; (None, 0) if fewer than `MIN_FAILURES`."""
     losses = Counter(path.locate(attempt) for attempt in trace.attempts if attempt.outcome is not ProbeOutcome.OPEN)
     if not losses:
         return None, 0
@@ -166,7 +166,7 @@ def _without_probe_pods(hops: tuple[Hop, ...], probes: TtlProbes) -> tuple[Hop, 
 
 
 def _without_healthy_node(hops: tuple[Hop, ...], trace: Trace) -> tuple[Hop, ...]:
-    """Return the hops without a node that reaches others, if the other end's node is among them and reaches none."""
+    """Drop a node with mostly working paths from the suspect `hops`, if the other suspect node has none."""
     paths = {Hop.SOURCE_NODE: trace.source_paths, Hop.TARGET_NODE: trace.target_paths}
     if not any(_is_cut_off(counts) for hop, counts in paths.items() if hop in hops):
         return hops
@@ -199,7 +199,7 @@ def routes_at(trace: Trace, loss: Loss) -> list[TracedRoute]:
 
 
 def _captured_layer(trace: Trace, loss: Loss) -> Layer | None:
-    """Return the layer for which the capture has evidence, if any.
+    """Return whether a packet capture points to routing (FIB) or a filter (POLICY) as the loss's cause; or None.
 
     It is FIB if a node sent the packet the wrong way or has no route that forwards it. It is POLICY if the node has a
     route, and either rejects the packet or drops every attempt while it forwards other traffic on the same path.
@@ -225,7 +225,7 @@ def _passes_both_nodes(flow: TracedFlow, control: TraceAttempt) -> bool:
 
 
 class _Path:
-    """The capture points of a trace by number, and the numbers of those that are observable."""
+    """The numbered capture points on a traced flow's round trip. `observable` has those known to capture packets."""
 
     def __init__(self, trace: Trace) -> None:
         self._trace = trace
@@ -243,17 +243,17 @@ class _Path:
         self.observable = {number for number, point in self.points.items() if point in visible} - self._bypassed()
 
     def hops(self, first: int, last: int) -> tuple[Hop, ...]:
-        """Return the distinct hops in a part of `ROUND_TRIP`, as far as this flow has them."""
+        """Return the distinct hops of this flow from index `first` to `last` of `ROUND_TRIP`, inclusive."""
         return tuple(dict.fromkeys(hop for hop in ROUND_TRIP[first : last + 1] if hop not in self._absent))
 
     def captured(self, attempt: TraceAttempt) -> dict[int, TracedPacket]:
-        """Return the first packet at each point that has one, in the order of the path."""
+        """Return a connection attempt's first packet at each capture point that saw one, by the point's number."""
         packets = {(packet.point, packet.reply): packet for packet in reversed(attempt.packets)}
         keys = {number: (point, number >= FIRST_REPLY) for number, point in self.points.items()}
         return {number: packets[key] for number, key in keys.items() if key in packets}
 
     def locate(self, attempt: TraceAttempt) -> Loss:
-        """Return the hops between the last point that a failed attempt passed and the next observable one."""
+        """Return where a failed attempt was lost: between the last capture point it passed and the next working one."""
         first = self._progress(attempt)
         reply = first > FIRST_REPLY
         if hop := self._misrouting_hop(attempt, first, reply=reply):
@@ -281,7 +281,7 @@ class _Path:
         return None
 
     def changes(self, captured: dict[int, TracedPacket]) -> Iterator[FieldChange]:
-        """Compare each packet of an attempt with itself at the previous point."""
+        """Yield the header fields that changed between consecutive capture points of one connection attempt."""
         yield from self._changes_in_pods(captured)
         for (start, earlier), (end, later) in pairwise(captured.items()):
             if earlier.reply != later.reply:
@@ -312,7 +312,7 @@ class _Path:
                 yield FieldChange(source, delivered_to, replied_from, (Hop.TARGET_POD,), reply=True)
 
     def _progress(self, attempt: TraceAttempt) -> int:
-        """Return the number of points that an attempt is known to have passed."""
+        """Return how many capture points of the round trip a connection attempt is known to have passed."""
         if attempt.outcome is ProbeOutcome.OPEN:
             return len(ROUND_TRIP) - 1
         numbers = self.captured(attempt)
@@ -322,7 +322,7 @@ class _Path:
         return min(FIRST_REPLY, max((number for number in numbers if number <= FIRST_REPLY), default=-1) + 1)
 
     def _bypassed(self) -> set[int]:
-        """Return the capture points that an attempt passed without being captured, whatever the controls show."""
+        """Return the numbers of the capture points that missed a packet which is known to have passed them."""
         attempts = self._trace.attempts
         return {
             number for attempt in attempts for number in range(self._progress(attempt)) - self.captured(attempt).keys()

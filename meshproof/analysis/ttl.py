@@ -30,7 +30,7 @@ SIGNIFICANCE = 0.01
 
 
 class Position(IntEnum):
-    """The parts of the path in one direction."""
+    """A part of a packet's path in one direction, from the sending pod to the receiving pod."""
 
     SENDING_POD = 0
     SENDING_NODE = 1
@@ -56,7 +56,7 @@ class Segment:
 
 
 def find_segment(trace: Trace, probes: TtlProbes) -> tuple[Segment, bool | None]:
-    """Return where the failed attempts are lost, and whether it is their reply that is lost.
+    """Return the part of the path where TTL probes show a flow to be lost, and whether it is the reply that is.
 
     The second value is None if the direction is unknown. The request has then reached the segment. Either it is lost
     there, or its reply is lost anywhere on the way back.
@@ -92,14 +92,14 @@ def is_translated(trace: Trace) -> bool:
 
 
 def _ends_half_open_connection(reply: Segment) -> bool:
-    """Return whether the reply's error makes the target forget the request, which then seems not to arrive."""
+    """Return whether the reply got an ICMP error that makes the target drop the half-open TCP connection."""
     if reply.error is None or reply.error.icmp is None:
         return False
     return reply.layer is Layer.FIB or reply.error.icmp.unreachable
 
 
 def usable_probes(probes: Sequence[TtlProbe]) -> tuple[TtlProbe, ...]:
-    """Return one direction's TTL probes; for a hop that answered none of them, its probes with the IP option."""
+    """Return the TTL probes to evaluate. For a hop that answered only probes with the IP option, those are used."""
     by_ttl = [probe for probe in probes if not probe.by_option]
     by_option = [probe for probe in probes if probe.by_option]
     if not _are_treated_alike(by_ttl, by_option):
@@ -139,7 +139,7 @@ def _share_lost(probes: Sequence[TtlProbe]) -> float:
 
 
 def _failure_rate(trace: Trace, probes: TtlProbes) -> float:
-    """Return the share of the flow's requests that fail. Those with a low TTL count too, if it suffices to arrive."""
+    """Return the fraction of a flow's connection attempts that fail, counting TTL probes that can reach the pod."""
     limited = [probe for probe in probes.requests if probe.role is ProbeRole.FLOW and probe.ttl < FULL_TTL]
     sufficient = {probe.ttl for probe in limited if probe.outcome is ProbeOutcome.OPEN}
     outcomes = [attempt.outcome for attempt in trace.attempts]
@@ -148,7 +148,7 @@ def _failure_rate(trace: Trace, probes: TtlProbes) -> float:
 
 
 class _Direction:
-    """The probes from one end to the other. `rate` is the share of the flow's attempts that fail."""
+    """The TTL probes in one direction of a flow. `rate` is the fraction of the flow's attempts that fail."""
 
     def __init__(
         self,
@@ -177,7 +177,7 @@ class _Direction:
         return replace(segment, misrouted=True, layer=Layer.FIB) if is_loop else segment
 
     def are_lost(self) -> bool:
-        """Return whether the probes with a full TTL fail too. If not, those with a low TTL cannot show the fault."""
+        """Return whether full-TTL probes are lost in this direction. If not, low-TTL ones cannot locate the fault."""
         probes = _full_path(self._flow, ProbeRole.FLOW)
         return not any(map(_is_delivered, probes)) or _count_missing(probes, _is_delivered) >= MIN_EVIDENCE
 
@@ -228,7 +228,7 @@ class _Direction:
         return not (routers_answer_controls and any(map(_is_delivered, self._controls)))
 
     def _rejection(self) -> Segment | None:
-        """Return the sender of "destination unreachable".
+        """Return the hop that rejected the flow with ICMP "destination unreachable"; None if none is known to.
 
         A route that rejects packets does so for all protocols, but its errors are rate limited and may all go to the
         controls. Their errors therefore count too, unless a control was delivered.
@@ -289,7 +289,7 @@ class _Direction:
         return furthest
 
     def _last_possible_position(self, reached_ttl: int) -> Position:
-        """Return the last position that can lose the packet.
+        """Return the furthest position on the path at which the flow's packets may be lost.
 
         If a node answers other probes but not those of the flow, the flow is lost at that node or before it.
         """
@@ -305,7 +305,7 @@ class _Direction:
         return Position.RECEIVING_POD
 
     def _receiver_admits_such_traffic(self) -> bool:
-        """Return whether the receiving node admits other traffic of this sender, and this traffic from a peer.
+        """Return whether the receiving node accepts the sender's control probes, and this flow from another sender.
 
         A node can drop a packet before it routes it, and then sends no error. That is ruled out if it admits both.
         """
@@ -320,7 +320,7 @@ class _Direction:
         return test([probe for probe in probes if probe.ttl == FULL_TTL], reaches)
 
     def _avoid_loss(self, probes: Sequence[TtlProbe], is_answered: "_Test") -> bool:
-        """Return whether so many probes were answered that their path cannot include the place of the loss."""
+        """Return whether enough of these probes were answered to rule out that they pass where the flow is lost."""
         answered = sum(map(is_answered, probes))
         if self._rate == 1:
             return answered > 0

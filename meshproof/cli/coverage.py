@@ -17,7 +17,7 @@ from meshproof.scenarios.survival.experiments import missing_outage_verdict
 
 
 def predict_coverage(fleet: Fleet, *, all_outages: bool = False, policies: Policies | None = None) -> RunResults:
-    """Return the results of a run in which every tested requirement is met.
+    """Predict which requirements a run would test, as run results in which each of those is met.
 
     The remarks of a met requirement are the conditions for testing it that only a run can observe.
 

@@ -98,12 +98,12 @@ _LOG_LEVEL = click.Option(
 
 
 class LazyGroup(click.Group):
-    """Lists placeholders for help and completion, and imports only the command that is invoked."""
+    """A click group that imports a subcommand only when it is invoked. Help and completion use placeholders."""
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Replace the placeholder with the command."""
+        """Import the invoked subcommand, add --suite and --log-level, and return it in place of its placeholder."""
         name, command, remaining = super().resolve_command(ctx, args)
         if name is not None:
             identifier = name.replace("-", "_")
@@ -176,5 +176,5 @@ def _report_crash(error: Exception) -> None:
 
 
 def _own_arguments(arguments: list[str]) -> list[str]:
-    """Return the arguments up to `watch`. The user's command after it can hold credentials, and `--` is optional."""
+    """Return the command-line arguments without those after `watch`, which can hold the user's credentials."""
     return arguments[: arguments.index("watch") + 1] if "watch" in arguments else arguments

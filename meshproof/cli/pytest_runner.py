@@ -47,7 +47,7 @@ def exec_pytest(options: Mapping[str, str | bool | tuple[str, ...] | None], argu
 
 
 def pytest_command(options: Mapping[str, str | bool | tuple[str, ...] | None], arguments: Sequence[str]) -> list[str]:
-    """Return the command line, and set the environment variables that it needs.
+    """Return the command line that runs pytest on the suites, and set the environment variables that it needs.
 
     Args:
         options: values of long options, by click's parameter name.

@@ -24,7 +24,7 @@ class WatchedCommand:
 
     @contextmanager
     def handling_signals(self) -> Iterator[None]:
-        """Raise KeyboardInterrupt for the first signal if it precedes `start`. No other can abort the cleanup."""
+        """Handle termination signals in the block: pass them to the command, or before `start` interrupt once."""
         numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
         handled = [
             signum for signum in numbers if signum != signal.SIGHUP or signal.getsignal(signum) != signal.SIG_IGN

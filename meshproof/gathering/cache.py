@@ -79,11 +79,11 @@ class FactCache:
         self.periods: dict[str, tuple[float, float]] = {}
 
     def file(self, family: str) -> Path:
-        """Return the path of a family's file."""
+        """Return the path of the file that stores a fact family in the run folder."""
         return facts_file(self._folder, family)
 
     def read(self, family: str) -> Any:
-        """Return a family, gathering it if necessary. Raises RequirementInconclusive if that fails."""
+        """Return the named fact family, gathering it if necessary. Raises RequirementInconclusive if that fails."""
         with self.lock(family):
             if not (self.file(family).exists() or self._failure_file(family).exists()):
                 self.await_predecessors(family)
@@ -96,7 +96,7 @@ class FactCache:
             return self._loaded[family]
 
     def read_again(self, family: str) -> Any:
-        """Observe a family anew, and leave the run's own facts as they are. Raises RequirementInconclusive."""
+        """Gather and return a fact family anew, without changing the cache. Raises RequirementInconclusive."""
         try:
             with timed(f"read {family} facts again"):
                 return self._source.observe_again(family, self._run, self._fleet)
@@ -123,7 +123,7 @@ class FactCache:
         self.await_families([_UNCONFIRMED])
 
     def await_final(self, names: Collection[str]) -> None:
-        """Wait for the families and, if something that they depend on has changed, for the end of all repetitions."""
+        """Wait until these fact families are gathered and, after a cluster change, will not be gathered again."""
         self.await_probe_pods()
         self.await_families(names)
         changed = {change.dependency for change in self._log.read().changes}
@@ -131,7 +131,7 @@ class FactCache:
             self.await_families([_FINAL])
 
     def prepare_repetition(self, names: Collection[str]) -> None:
-        """Prepare for `gather` to replace these families."""
+        """Keep a copy of these fact families as superseded, and prepare the environment to gather them again."""
         for path in filter(Path.exists, map(self.file, names)):
             self._log.keep_superseded(path)
         self._source.prepare_repetition(names, self._run, self._fleet)
@@ -141,20 +141,20 @@ class FactCache:
         return lock_file(lock_path(self._folder, family))
 
     def await_families(self, names: Iterable[str]) -> None:
-        """Wait for those of the families that are pending or being gathered."""
+        """Wait until none of the named fact families is pending or being gathered."""
         for family in names:
             with self.lock(family):
                 pass
 
     def await_predecessors(self, family: str) -> None:
-        """Wait for the fact families that must be gathered before this one, and for the database if it is next."""
+        """Wait for the fact families that precede this one and, for "database", until the database has settled."""
         if family == "database":  # its condition is then known by the time that transfers and port scans need it
             with suppress(MeshproofError):  # `gather` reports it
                 self._source.settle(family, self._run, self._fleet)
         self.await_families(predecessors(family))
 
     def gather(self, family: str) -> None:
-        """Write a family or the reason for its failure. The caller holds its lock.
+        """Observe a fact family and write it, or why that failed, to the run folder. The caller holds its lock.
 
         Raises:
             CancelledError: `cancelled` was set, so the facts may be incomplete. Nothing is written.
@@ -218,7 +218,7 @@ def require_connected_underlay(facts: FactCache) -> None:
 
 
 def needed_families(checks: Iterable[SelectedCheck]) -> frozenset[str]:
-    """Return the families that the checks and their coverage need."""
+    """Return the fact families that the checks read, plus "inventory" if one of the checks observes nodes."""
     names = frozenset(family for check in checks for family in check.families)
     return names | {"inventory"} if covers_nodes(names) else names
 
@@ -270,7 +270,7 @@ class Prefetch:
         self._supervisor = _start_thread("prefetch", self._supervise, locks, unconfirmed)
 
     def stop(self, cancel: Callable[[], None]) -> None:
-        """If families are unfinished, call `cancel` to abort their observers, and wait for them to clean up."""
+        """Stop gathering facts. Call `cancel` to abort any unfinished observers, and wait for them to clean up."""
         self._stopped.set()
         if self._repeating or not self.is_confirmed or any(thread.is_alive() for thread in self._threads.values()):
             self._facts.cancelled = True
@@ -280,7 +280,7 @@ class Prefetch:
             database.join(DATABASE_TIMEOUT.total_seconds())
 
     def is_pending_retry(self, failure: Failure, names: Collection[str]) -> bool:
-        """Return whether a change may explain a failure in the facts of these families."""
+        """Return whether a check's failure is not final: its facts are incomplete, or a change may explain it."""
         if not all(name in self._observations for name in names):
             return True
         return self._repeater.is_pending_retry(failure, self._observation(failure, names))

@@ -79,7 +79,7 @@ def wait_for_replication(read_status: Callable[[], str], should_abort: Callable[
 
 
 def settle(run: Run, clusters: Clusters, probe_set: ProbeSet, dead_paths: Callable[[], NodePaths]) -> DatabaseCondition:
-    """Return the condition of the fleet's database. All processes of a run share one wait and its result.
+    """Wait, once per run, for the database to be fully replicated, and return whether it is healthy or degraded.
 
     `dead_paths` may wait for the reachability matrix. It is not called for a healthy database.
     """
@@ -106,7 +106,7 @@ def read_status(clusters: Clusters, probe_set: ProbeSet, *, with_placement: bool
 
 
 class _Absence(NamedTuple):
-    """Why a member does not serve. `is_lasting` rules out a restart, and `is_down` the network as the cause."""
+    """Why a database member does not serve. `is_lasting`: it is no restart. `is_down`: the network is not the cause."""
 
     text: str
     is_lasting: bool = True
@@ -137,7 +137,7 @@ def _decide(clusters: Clusters, probe_set: ProbeSet, dead_paths: Callable[[], No
 
 
 def _wait(database: DatabaseAdapter, clusters: Clusters, probe_set: ProbeSet, is_cut_off: Callable[[], bool]) -> str:
-    """Wait for a replicated database; return what is missing, or "". Pods are read first: a down one times out."""
+    """Wait until the database's pods are up and its data is replicated; return what is still missing, or ""."""
 
     def read_status() -> str:
         absences = _find_absences(clusters, probe_set)
@@ -212,7 +212,7 @@ def _may_be_restart(problem: Problem, run_start: datetime) -> bool:
 
 
 def _has_dead_path(clusters: Clusters, probe_set: ProbeSet, dead_paths: NodePaths) -> bool:
-    """Return whether a dead path leads to a member's node, from another member or from the run's client pods."""
+    """Return whether `dead_paths` has a path to a database pod's node from another one or from a client pod's."""
     if not dead_paths:
         return False
     plan = database_of(clusters.fleet.plan)
@@ -223,7 +223,7 @@ def _has_dead_path(clusters: Clusters, probe_set: ProbeSet, dead_paths: NodePath
 
 
 def _find_silent(clusters: Clusters, probe_set: ProbeSet, tunnels: Tunnels) -> frozenset[Endpoint]:
-    """Return the database endpoints that time out; none if the tunnel, which is the control, has failed too."""
+    """Return the database endpoints that time out; none if the exec tunnel to the probe pods has failed too."""
     unprobed = factory.regions_without_client(clusters, probe_set)
     members = factory.member_cache(clusters, unprobed)
     with ignore_errors("listing the database pods", ProbeError):

@@ -39,7 +39,7 @@ class Diagnostic:
 
 
 def check_admission(fleet: Fleet, cluster: Cluster) -> Iterator[Diagnostic]:
-    """Dry-run the pods, and compare the objects of a whole run with the quotas. Raises ApiError."""
+    """Yield diagnostics from a server-side dry run of a run's pods, and from the ResourceQuotas. Raises ApiError."""
     namespace = fleet.probe_namespace
     if Capability.PROBE_PODS not in fleet.effective_capabilities:
         return
@@ -72,7 +72,7 @@ def check_admission(fleet: Fleet, cluster: Cluster) -> Iterator[Diagnostic]:
 
 
 def _dry_run(fleet: Fleet, cluster: Cluster, pod: KubeObject) -> KubeObject:
-    """Return a Pod, or the pod of an outage's template, as admitted. Raises ProbeError."""
+    """Dry-run the creation of a Pod or an outage's pod template, and return the admitted Pod. Raises ProbeError."""
     if "kind" not in pod:
         return dry_run_pod(cluster, fleet.outage_namespace, pod)
     namespace = pod["metadata"]["namespace"]
@@ -152,7 +152,7 @@ def _quota_advice(cluster: Cluster, namespace: str, quota: KubeObject) -> str:
 
 
 def _quota_usage(pod: KubeObject, counts: Mapping[str, int]) -> dict[str, Fraction]:
-    """Return the usage by the resource names of a ResourceQuota, in which `cpu` means `requests.cpu`."""
+    """Return what `counts` objects, with pods like `pod`, would use of each ResourceQuota resource, by its name."""
     usage = {prefix + name: Fraction(count) for name, count in counts.items() for prefix in ("", "count/")}
     for prefix, key in (("", "requests"), ("requests.", "requests"), ("limits.", "limits")):
         for name, value in _resources(pod, key).items():

@@ -28,7 +28,7 @@ _BLOCKED = frozenset({ProbeOutcome.DROPPED, ProbeOutcome.PROHIBITED, ProbeOutcom
 
 
 def resolve_probe_traffic(clusters: Clusters, probe_set: ProbeSet) -> Fleet:
-    """Return the fleet, with `underlay.probe_traffic` as measurements show it.
+    """Test whether a firewall blocks probes between regions; return the fleet with `underlay.probe_traffic` to match.
 
     It is marked as `firewalled` if the file leaves that open. A firewall that the file declares counts only if anything
     passes it. In any doubt, the checks send their probes and report the lost ones. DNS has its own checks either way.
@@ -50,7 +50,7 @@ def resolve_probe_traffic(clusters: Clusters, probe_set: ProbeSet) -> Fleet:
 
 
 def _verify_declared_firewall(clusters: Clusters, probe_set: ProbeSet) -> Fleet:
-    """Return the fleet, with probe traffic undecided again if a region reaches no other through the firewall.
+    """Return the fleet, with `underlay.probe_traffic` unset if some region reaches no other, not even its database.
 
     Without this, clusters that have no route between them would pass, because no check would send anything.
     """
@@ -71,7 +71,7 @@ def _reaches_another_region(clusters: Clusters, probe_set: ProbeSet, region: str
 
 
 def _does_database_respond(clusters: Clusters, probe_set: ProbeSet, source: str) -> bool:
-    """Return whether a remote database pod accepts or refuses a region's connection. Its checks judge a refusal.
+    """Return whether a database pod in another region accepts or refuses a TCP connection from `source`.
 
     If clients must stay in their region, the checks of that policy send the database's own traffic instead.
     """
@@ -85,7 +85,7 @@ def _does_database_respond(clusters: Clusters, probe_set: ProbeSet, source: str)
 
 
 def _is_cut_off(clusters: Clusters, probe_set: ProbeSet, region: str) -> bool:
-    """Return whether a probe pod of the region is known to reach none in the other regions."""
+    """Return whether a region's probe pod tried the probe pods of the other regions, and was blocked from all."""
     outcomes = _probe_other_regions(clusters, probe_set, region)
     return bool(outcomes) and outcomes <= _BLOCKED
 

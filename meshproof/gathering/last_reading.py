@@ -30,7 +30,7 @@ _NAME = "last-reading"
 
 
 def latest_reading(run: Run, plan: Plan) -> DatabaseReading | None:
-    """Return the last reading or, without one, that of the checks; None if the run has not looked at the database.
+    """Return the run's most recent reading of the database's status and pods; None if it never read them.
 
     If the database was read before a loss or a crash that the run knows of, the result has a `failure` instead.
     """
@@ -41,7 +41,7 @@ def latest_reading(run: Run, plan: Plan) -> DatabaseReading | None:
 
 
 def with_losses(reading: DatabaseReading, unreachable: tuple[UnreachableCluster, ...]) -> DatabaseReading:
-    """Return the reading with the clusters that became unreachable later; as outdated if a lost one answered."""
+    """Return a database reading with the unreachable clusters; without its status if a region in it was lost since."""
     listing = replace(reading.listing, unreachable=unreachable)
     if reading.database is None:
         return replace(reading, listing=listing)
@@ -79,7 +79,7 @@ def _with_down_nodes(pods: Sequence[DatabasePod], inventory: Inventory | None) -
 
 
 def _later_crash(crashes: Crashes, read_at: datetime | None) -> str:
-    """Return REGION/POD of a member that may have crashed after `read_at`, or ""."""
+    """Return REGION/POD of a database pod that may have crashed after `read_at`, or ""."""
     for pod in crashes.pods:
         ends = (datetime.fromisoformat(crash.finished) for crash in pod.crashes if crash.during_run)
         if pod.purpose is PodPurpose.DATABASE and any(read_at is None or end >= read_at for end in ends):
@@ -96,7 +96,7 @@ def _read_file(run: Run, name: str, kind: type[F]) -> F | None:
 
 @dataclass(frozen=True)
 class LastReader:
-    """Reads the database once more, if the reading of the checks may no longer be true.
+    """Reads the database at the end of a run, if the status that the checks saw may be outdated.
 
     Attributes:
         list_pods: returns what Kubernetes shows now.
@@ -151,7 +151,7 @@ def _containers(listing: PodListing) -> set[tuple[str, int]]:
 def store_last_reading(
     run: Run, read: Callable[[], DatabaseReading | None], *, within: timedelta, cancel: Callable[[], None]
 ) -> None:
-    """Store the result of `read` with the facts. If it does not end in time, `cancel` it; the state is then unknown.
+    """Call `read` and save its database reading with the facts. After `within`, call `cancel` and save a failure.
 
     Raises:
         OSError: the run folder is not writable.

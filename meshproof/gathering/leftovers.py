@@ -38,7 +38,7 @@ def drop_leftover_databases(
 
 
 def leftover_objects(events: Sequence[ResourceEvent], clusters: Clusters) -> Iterator[str]:
-    """Describe the Kubernetes objects that still exist, or whose absence cannot be confirmed, by region."""
+    """Describe the Kubernetes objects that the run created and that may still exist, with how to remove them."""
     created = {event.resource.name for event in events if not event.deleted}
     by_region = grouped(
         (resource.region, resource) for resource in _not_deleted(events) if isinstance(resource, KubeResource)
@@ -72,7 +72,7 @@ def _without_garbage(existing: Sequence[KubeResource], created: set[str]) -> lis
 
 
 def _existing(cluster: Cluster, resources: Sequence[KubeResource]) -> list[KubeResource]:
-    """Return the resources that may still exist. Raises a transient ApiError, to spare a failing server."""
+    """Return the objects that may still exist and are not being deleted. Raises the first transient ApiError."""
     existing = []
     for resource in resources:
         try:
@@ -87,7 +87,7 @@ def _existing(cluster: Cluster, resources: Sequence[KubeResource]) -> list[KubeR
 
 
 def _describe(resources: Sequence[KubeResource]) -> str:
-    """Return "pods NAMESPACE/a, NAMESPACE/b; namespaces c"."""
+    """Format Kubernetes objects by kind, such as "pods NAMESPACE/a, NAMESPACE/b; namespaces c"."""
     names: dict[str, list[str]] = {}
     for resource in resources:
         *_, scope, namespace, plural, name = resource.path.split("/")

@@ -39,7 +39,7 @@ _NETWORK_PODS = ("calico-", "tigera-", "cilium", "clustermesh-", "konnectivity-"
 
 
 class Event(str, Enum):
-    """What happened to an object. The value completes a sentence about it."""
+    """What happened to a pod, node or API server during a run. The value completes a sentence about it."""
 
     CREATED = "was created"
     DELETED = "was deleted"
@@ -55,7 +55,7 @@ class Event(str, Enum):
 
     @property
     def delay(self) -> timedelta:
-        """How long before the update of the object it may have happened."""
+        """How much earlier than its report by Kubernetes the event may have happened; 0 except for UNREACHABLE."""
         return NODE_MONITOR_GRACE_PERIOD if self is Event.UNREACHABLE else timedelta(0)
 
 
@@ -65,7 +65,7 @@ def is_kube_proxy(pod: KubeObject) -> bool:
 
 
 def dependency_of(pod: KubeObject, plan: Plan, region: str, run: str) -> Dependency | None:
-    """Classify a pod. Return None for those of other teams and of other runs than that with the label `run`."""
+    """Return which observations a change of this pod can affect; None for unrelated pods and those of other runs."""
     metadata = pod["metadata"]
     labels = metadata.get("labels") or {}
     if OWNED in labels:
@@ -104,12 +104,12 @@ def _is_declared(pod: KubeObject, plan: Plan) -> bool:
 
 
 def _namespace_of(end: FlowEnd) -> str:
-    """A host may be the name of a Service: NAME.NAMESPACE, optionally followed by .svc and the cluster domain."""
+    """Return the namespace of a flow's end: its own, its Service's, or the one in a host NAME.NAMESPACE[.svc...]."""
     return end.namespace or end.service.partition("/")[0] or end.host.partition(".svc")[0].rpartition(".")[2]
 
 
 def node_of(item: KubeObject, *, is_node: bool) -> tuple[str, bool]:
-    """Return the node of a pod or node, and whether only that node's paths depend on it, unless it reflects routes."""
+    """Return the node name of a Pod or Node, and whether a change of that object affects only that node's traffic."""
     if is_node:  # the pods of a node that fails, such as Typha, stop without an update of their own
         return item["metadata"]["name"], is_ready(item) or is_leaving(item)
     serves_node = controller_of(item)[0] == "DaemonSet" and item["spec"].get("hostNetwork")
@@ -117,7 +117,7 @@ def node_of(item: KubeObject, *, is_node: bool) -> tuple[str, bool]:
 
 
 def block_of(pod: KubeObject, plan: Plan, region: str) -> tuple[str, IPv4Network] | None:
-    """Return a pod's node and IPAM block, if it has an address from Calico, which claims blocks as pods need them."""
+    """Return (node name, Calico IPAM block) of a pod; None unless its address is from such a block."""
     planned, address = plan.region(region), ipv4_of(pod)
     if plan.cni is not Cni.CALICO_BGP or planned.allocates_per_pod or pod["spec"].get("hostNetwork") or not address:
         return None
@@ -125,7 +125,7 @@ def block_of(pod: KubeObject, plan: Plan, region: str) -> tuple[str, IPv4Network
 
 
 def pod_event(before: KubeObject | None, after: KubeObject | None) -> Event | None:
-    """Return the change that begins with an update of a pod, if any. None stands for a pod that does not exist."""
+    """Return the event, such as a deletion, that a pod's update shows, or None. An absent pod is given as None."""
     if before and (is_terminating(before) or has_terminated(before)):
         return None
     if after is None or is_terminating(after):
@@ -140,7 +140,7 @@ def pod_event(before: KubeObject | None, after: KubeObject | None) -> Event | No
 
 
 def node_event(before: KubeObject | None, after: KubeObject | None) -> Event | None:
-    """Return the change that begins with an update of a node, if any. None stands for a node that does not exist."""
+    """Return the event, such as becoming Ready, that a node's update shows, or None. An absent node is None."""
     if after is None:
         return Event.DELETED
     if before is None:
@@ -155,7 +155,7 @@ def node_event(before: KubeObject | None, after: KubeObject | None) -> Event | N
 
 
 def event_in_progress(item: KubeObject, now: datetime, *, is_node: bool) -> tuple[Event, datetime] | None:
-    """Return the unfinished change of a pod or node that is seen for the first time, and when it counts as stuck."""
+    """Return (event, deadline) for a pod or node that is starting or going away when first seen; otherwise None."""
     if is_complete(item) or is_failing(item):
         return None
     event = Event.NOT_READY if is_node else Event.CREATED
@@ -169,7 +169,7 @@ def event_in_progress(item: KubeObject, now: datetime, *, is_node: bool) -> tupl
 
 
 def is_complete(item: KubeObject | None) -> bool:
-    """Return whether a pod or node has reached the state in which a change ends: Ready, or gone."""
+    """Return whether a pod or node has finished changing: it is gone, has terminated, or is Ready and not leaving."""
     return (
         item is None or has_terminated(item) or (is_ready(item) and not is_terminating(item) and not is_leaving(item))
     )

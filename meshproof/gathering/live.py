@@ -77,7 +77,7 @@ NODE_POLL_INTERVAL = timedelta(milliseconds=100)
 
 
 class LiveSource:
-    """A source of facts backed by running clusters and probe pods, whose lifetime `outage_time` extends."""
+    """A source of facts from running clusters and probe pods. `outage_time` is added to the pods' lifetime."""
 
     live = True
 
@@ -216,7 +216,7 @@ class LiveSource:
             raise errors[0]
 
     def _readmit_clusters(self) -> None:
-        """Let the cleanup use the clusters that were given up during the run, and have returned."""
+        """Allow the cleanup to contact the clusters that became unreachable during the run and now respond again."""
         if self._up is None or (clusters := self._clusters) is None:
             return
         given_up = [cluster for cluster in clusters.unreachable if cluster.during_run]
@@ -224,7 +224,7 @@ class LiveSource:
         clusters.read_unreachable = lambda: (*clusters.fleet.unreachable, *silent)
 
     def _forget_changes(self) -> None:
-        """Keep only the provider's teardown: outages and probe pods have ended with the environment."""
+        """Drop all cleanup steps and journals except the provider's teardown, after the environment ceased to exist."""
         del self._undo[1:]
         for journal in self._journals:
             journal.path.unlink(missing_ok=True)
@@ -265,7 +265,7 @@ class LiveSource:
             self._clusters.cancel()
 
     def settle(self, family: str, run: Run, fleet: Fleet) -> None:
-        """Wait for the database, if the family needs it.
+        """Wait until the database is replicated or known to be degraded, if the fact family needs the database.
 
         Raises:
             RequirementInconclusive: the family is `database`, and a network policy denies the run's clients.
@@ -295,7 +295,7 @@ class LiveSource:
             self._measurements[family].prepare_repetition(changes)
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
-        """Gather one family with its observer."""
+        """Run the observer of the named fact family against the clusters, and return its facts."""
         probe_set = self.intact_probe_set(run, fleet)
         measurements = self._measurements.setdefault(family, MeasurementCache(families()[family].depends_on))
         clusters = self.clusters(run, fleet).with_measurements(measurements)
@@ -332,7 +332,7 @@ class LiveSource:
         drop_leftover_databases(read_events(run, ResourceEvent), connect, 1 if clusters.cancelled else DROP_ATTEMPTS)
 
     def probe_denial(self, run: Run, fleet: Fleet) -> str:
-        """Return the network policy that now denies the probes, or "". After `close`, only the facts are read."""
+        """Describe the network policy that denies the probes, or return "". After `close`, stored facts are used."""
         if not self._closed:
             return self._denial.reason(self.clusters(run, fleet))
         policies, regions = _gathered(run, "policies", Policies), (cluster.region for cluster in fleet.clusters)
@@ -455,7 +455,7 @@ class LiveSource:
             self._monitor.end_setup(probe_set)
 
     def confirm_probes(self, run: Run, fleet: Fleet) -> bool:
-        """Wait for the kubelets that `open` went on without. Return False if the facts so far assume a wrong state.
+        """Wait for the probe pods that were late at setup. Return False if all facts must be gathered again.
 
         Raises:
             CancelledError: `cancel` was called.
@@ -472,7 +472,7 @@ class LiveSource:
         return False
 
     def _announce_nodes(self, nodes: Collection[UnprobedNode]) -> None:
-        """Print one line for each region and state, with the nodes that are new."""
+        """Print the nodes without a probe pod that were not yet reported, one line per region and problem."""
         new = [node for node in nodes if node not in self._announced]
         self._announced += new
         for alike in grouped(((node.region, node.problem.state), node) for node in new).values():
@@ -499,7 +499,7 @@ def _await_reachability(run: Run) -> ReachabilityMatrix | None:
 
 
 def _remove_remaining_pods(journal: Journal, clusters: Clusters) -> None:
-    """Apply the journal of the probe pods. It keeps the clusters that still do not respond, for the next run."""
+    """Delete the probe pods that a journal lists. Entries of unreachable clusters remain for the next run."""
     if not clusters.unreachable:
         journal.heal()
         return

@@ -82,7 +82,7 @@ class ChangeTracker:
         return list(filter(None, [*map(self._discount_lost_node, self._changes), self._disconnection]))
 
     def _discount_lost_node(self, change: ClusterChange) -> ClusterChange | None:
-        """Shorten the change of a node that was down from the start; None if it is needed, as no retry can pass."""
+        """Shorten an unfinished change on a node that was down at setup; None if the mesh or database needs it."""
         if change.completed or change.node not in self.lost_in_setup or change.node in self._recovered:
             return change
         if self.lost_in_setup[change.node]:
@@ -100,7 +100,7 @@ class ChangeTracker:
             self.add_existing(PODS, pod, now)
 
     def add_existing(self, kind: str, item: KubeObject, now: datetime) -> None:
-        """Note the change that an object is undergoing when the run begins."""
+        """Record a pod or node that is starting, terminating or already down when the run begins."""
         if kind == PODS and (block := lifecycle.block_of(item, self._plan, self._region)):
             self._blocks.add(block)
         if kind == NODES:
@@ -123,7 +123,7 @@ class ChangeTracker:
             self._place(kind, item)
 
     def _follows_from_down_node(self, event: Event | None, pod: KubeObject) -> bool:
-        """Return whether a pod is on a node that was down from the start, or replaces one there. Counts evictions.
+        """Return whether a pod is on a node that was down from the start, or replaces a pod evicted from one.
 
         If the node is not needed, a replacement remains a change: its start must not fail a run that can pass.
         """
@@ -173,7 +173,7 @@ class ChangeTracker:
             self._reflectors.add(node["metadata"]["name"])
 
     def _place(self, kind: str, item: KubeObject) -> None:
-        """Give an unfinished change its node. A new pod has none until it is scheduled."""
+        """Set the node name on the unfinished change of a pod or node, once known. A new pod has none at first."""
         index = self._unfinished.get(_subject(kind, item))
         if index is not None and not self._changes[index].node:
             node, node_only = lifecycle.node_of(item, is_node=kind == NODES)
@@ -206,7 +206,7 @@ class ChangeTracker:
             self._add(subject, Event.CRASH_LOOP, dependency, now, now + PROGRESS_DEADLINE)
 
     def set_connected(self, now: datetime, *, connected: bool) -> None:
-        """Note whether the watches work. They end when an API server restarts."""
+        """Record whether the watches on the API server work. A lasting disconnection counts as a change."""
         if not connected and self._disconnection is None:
             description, deadline = f"the API server {Event.DISCONNECTED.value}", now + PROGRESS_DEADLINE
             self._disconnection = ClusterChange(
@@ -219,7 +219,7 @@ class ChangeTracker:
                 self._changes.append(replace(change, end=now, completed=True, tentative=False))
 
     def abandon(self, now: datetime, regions: Collection[str]) -> None:
-        """If its cluster is among the unreachable `regions`, end all changes, so that no repetition waits for one."""
+        """End all unfinished changes if this cluster is in the unreachable `regions`, so that no retry waits."""
         if self._region not in regions:
             return
         for subject in list(self._unfinished):
@@ -240,7 +240,7 @@ class ChangeTracker:
         return event is Event.CREATED or self._log.is_own_deletion(path)
 
     def _is_crash(self, event: Event, pod: KubeObject) -> bool:
-        """Return whether an event is a crash that the checks report, and that must not excuse its own effects."""
+        """Return whether an event is the crash of a pod that the checks monitor. That is a fault, and not a change."""
         return event is Event.RESTARTED and any(last_crashes(pod)) and bool(purpose_of(pod, self._plan, self._region))
 
     def _begin(self, subject: str, event: Event, dependency: Dependency, now: datetime, deadline: datetime) -> None:
@@ -268,7 +268,7 @@ def _is_own(item: KubeObject) -> bool:
 
 
 class ChangeMonitor:
-    """Keeps the change log current until it is stopped or the log is closed. One thread per cluster reconnects."""
+    """Watches the pods and nodes of all clusters, and writes their changes to the run's change log until stopped."""
 
     def __init__(self, clusters: Clusters, change_log: ChangeLog) -> None:
         self._clusters = clusters
@@ -281,13 +281,13 @@ class ChangeMonitor:
         self._written: tuple[ClusterChange, ...] = ()
 
     def start(self) -> None:
-        """Start following the clusters."""
+        """Start the threads that watch each reachable cluster and write the change log."""
         threading.Thread(target=self._keep_flushing, name="changes", daemon=True).start()
         for region in self._clusters.reachable_regions:
             threading.Thread(target=self._follow, args=(region,), name=f"changes-{region}", daemon=True).start()
 
     def end_setup(self, probe_set: ProbeSet) -> None:
-        """Note the nodes that are down by now. Kubernetes may have noticed that only during the setup, or not yet."""
+        """Record which nodes without a probe pod are down after the setup, so that retries do not wait for them."""
         lost: dict[ClusterView, Mapping[str, str]] = {}
         for region in {node.region for node in probe_set.unprobed}:
             cluster = self._clusters.cluster(region)
@@ -302,7 +302,7 @@ class ChangeMonitor:
             self._stopped.set()
 
     def flush(self) -> None:
-        """Write what the views have seen so far, without waiting for a server. Raises OSError."""
+        """Write the pod and node changes seen so far to the change log, without an API request. Raises OSError."""
         with self._lock:
             if not self._running:
                 return

@@ -23,7 +23,7 @@ from meshproof.provision.outages.probe_pods import DeleteProbePods
 
 
 def journal_probes(fleet: Fleet, run: str, *, heal_earlier: bool = True) -> Journal:
-    """Delete the probe pods of killed runs, and record this run so that `heal` or the next run can do the same.
+    """Delete the probe pods of killed runs, and return a new journal by which this run's can be deleted later.
 
     Errors are ignored: probe pods also expire, and a run must work with a read-only home directory.
     Inside a run, turn `heal_earlier` off: its own journal has no other live owner either.
@@ -42,7 +42,7 @@ def journal_probes(fleet: Fleet, run: str, *, heal_earlier: bool = True) -> Jour
 
 @contextmanager
 def probe_pods(clusters: Clusters, *, heal_earlier: bool = True) -> Iterator[Callable[[set[NodeKey]], ProbeSet]]:
-    """Yield a function that starts probe pods on further nodes, and returns all that run."""
+    """Yield a function that starts probe pods on given nodes and returns all so far. They are deleted on exit."""
     probes = ProbeSet(clusters.run_id, clusters.fleet.probe_namespace, "", ())
 
     def probes_on(nodes: set[NodeKey]) -> ProbeSet:

@@ -18,7 +18,7 @@ RETRY_DELAY = timedelta(minutes=1)
 
 
 class ProbeDenial:
-    """The latest reading of one process. Thread-safe."""
+    """A per-process cache of whether a network policy denies the probes' traffic. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

@@ -46,7 +46,7 @@ class Failure:
 
 
 def combine(observations: Iterable[Observation]) -> Observation:
-    """Return the observation of a check that joins several. A change between two of them affects it too."""
+    """Merge the observation periods of a check's fact families into one, from the first start to the last end."""
     parts = list(observations)
     return Observation(
         start=min(part.start for part in parts),
@@ -72,12 +72,12 @@ class _Symptom:
 
     @property
     def events(self) -> set[tuple[str, datetime]]:
-        """An identifier for each cause. Unlike the change itself, it stays the same when the change ends."""
+        """The (description, start) of each change in `causes`, which identifies it even after it has ended."""
         return {(str(cause), cause.start) for cause in self.causes}
 
     @property
     def may_depend_on_changed_member(self) -> bool:
-        """Whether a database pod changed, and the facts depend on a quorum or a DNS name in any region."""
+        """Whether a database pod changed and can affect this symptom from any region, through quorum or DNS."""
         return not self.observation.direct and any(cause.dependency is Dependency.DATABASE for cause in self.causes)
 
 
@@ -108,7 +108,7 @@ class _PendingRetry:
     occurrences: list[_Symptom]
 
     def is_new(self, symptom: _Symptom) -> bool:
-        """Return whether no change could explain both this occurrence and an earlier one."""
+        """Return whether this occurrence of a symptom shares no possible cause with any earlier occurrence."""
         return all(symptom.events.isdisjoint(earlier.events) for earlier in self.occurrences)
 
     def is_recurrence(self, symptom: _Symptom) -> bool:
@@ -126,7 +126,7 @@ class _PendingRetry:
         return len(self.occurrences) >= retries
 
     def has_outlasted(self, symptom: _Symptom) -> bool:
-        """Return whether a symptom has outlasted the changes during which it first appeared."""
+        """Return whether a symptom persists `RECOVERY_TIME` after its first retry, with no change still going on."""
         start = symptom.observation.start
         causes = [cause for cause in symptom.causes if cause.dependency < Dependency.WORKLOADS]
         during_change = any(cause.end > start for cause in causes)
@@ -134,7 +134,7 @@ class _PendingRetry:
 
 
 class Repeater:
-    """The repetitions of one set of checks.
+    """Decides which failed checks to repeat because the clusters changed while their facts were gathered.
 
     Args:
         log: has the changes, and gets the discarded results.
@@ -156,7 +156,7 @@ class Repeater:
         self._pending: dict[Hashable, _PendingRetry] = {}
 
     def select(self, failures: Mapping[Failure, Observation]) -> list[Failure]:
-        """Return the failures to observe again, once the clusters have settled. The others are final."""
+        """Return the failures that a cluster change may explain, after waiting for the clusters to settle."""
         if not failures:
             return []
         changes = self._await_confirmed_changes()
@@ -180,7 +180,7 @@ class Repeater:
         return any(symptom.causes and symptom.key not in self._final for symptom in symptoms)
 
     def _await_confirmed_changes(self) -> tuple[ClusterChange, ...]:
-        """Return the changes. If a watch is interrupted, which is a tentative change, first give it time to resume."""
+        """Return the logged cluster changes, after giving any interrupted API watch `RESUME_TIME` to resume."""
         starts = [change.start for change in self._log.read().changes if change.tentative]
         if starts:
             poll(lambda: self._now() >= max(starts) + RESUME_TIME, wait=POLL_INTERVAL, sleep=self._sleep)
@@ -235,7 +235,7 @@ class Repeater:
         self._log.set_wait(f"waiting to observe again, after {format_list(dict.fromkeys(changes), limit=1)}")
 
     def _await_quiet(self, dependency: Dependency) -> None:
-        """Wait until each change is complete or stuck. Workloads may never stop changing, so later ones are ignored.
+        """Wait until the cluster changes that affect `dependency` have ended, for at most `SETTLE_TIMEOUT`.
 
         For a pod in a crash loop, wait until it fails again or has stayed Ready long enough. Its back-off may be
         shorter than `QUIET_PERIOD`, so that period is not added.

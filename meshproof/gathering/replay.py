@@ -103,7 +103,7 @@ class Recording:
         """Do nothing: a recording is static."""
 
     def probe_denial(self, run: Run, fleet: Fleet) -> str:
-        """Return the policy that denied the clients, and the remedy, if they were configured in another namespace."""
+        """Describe the recorded network policy that denied the database clients, with the remedy; or return ""."""
         return self._client_denial
 
     @cached_property
@@ -119,7 +119,7 @@ class Recording:
         """Do nothing: a recording is static."""
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
-        """Raise RequirementInconclusive for a family that was not recorded, unless it is the history of the run."""
+        """Raise RequirementInconclusive for an unrecorded fact family; for one that covers the run, return it empty."""
         if families()[family].covers_run:
             return families()[family].kind()
         raise RequirementInconclusive(f"the recording {self._folder} has no {family} facts", GapReason.UNRECORDED)

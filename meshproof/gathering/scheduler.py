@@ -18,7 +18,7 @@ _CONFLICTS_WITH = {NetworkUse.BULK: NetworkUse.QUIET, NetworkUse.QUIET: NetworkU
 
 @contextmanager
 def reserve_network(run: Run, use: NetworkUse) -> Iterator[None]:
-    """Wait, without a timeout, until no conflicting use is active, and keep such uses waiting until the exit.
+    """Reserve the network for bulk traffic or quiet measurements during the block, waiting for the other kind.
 
     The holder must not wait for facts, because their observer may be waiting for it.
     """
@@ -30,7 +30,7 @@ def reserve_network(run: Run, use: NetworkUse) -> Iterator[None]:
 
 
 def _try_to_reserve(run: Run, use: NetworkUse, reservation: ExitStack) -> Path | None:
-    """Add the locks of a use to the reservation, or return the file of an active use that conflicts with it."""
+    """Lock the network for `use` in `reservation` and return None, or return the lock file of a conflicting use."""
     with lock_file(run.facts / ".network-scheduler.lock"):
         for kind in use:
             conflicting = _file_of(run, _CONFLICTS_WITH[kind])

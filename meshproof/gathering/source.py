@@ -38,7 +38,7 @@ class Source(Protocol):
         """Make the observers that are running in this process fail soon. Their cleanup still works."""
 
     def settle(self, family: str, run: Run, fleet: Fleet) -> None:
-        """Wait until the state that a family describes is stable.
+        """Wait until what a fact family describes, such as the database, is stable enough to be observed.
 
         Raises:
             RequirementInconclusive: a network policy denies the clients of the database.

@@ -58,14 +58,14 @@ MAX_CRASHES = 1
 
 @dataclass(frozen=True)
 class Poll:
-    """One observation from all regions. In `unobserved` ones the control failed, so that their queries are left out."""
+    """One poll of the database from all regions. `unobserved` are the regions whose probe pod gave no valid result."""
 
     samples: Samples
     unobserved: frozenset[str] = frozenset()
 
 
 class _LastingSymptom:
-    """Follows a gauge that any restart raises, and that therefore counts only while the same members are all up.
+    """Detects a database metric that stays above 0 although the same database pods are all up.
 
     It must have been 0 since the members last changed, and then above 0 in every poll for `limit` seconds.
     """
@@ -101,7 +101,7 @@ class _LastingSymptom:
         )
 
     def _follow_members(self, samples: Samples) -> bool:
-        """Remember the pods. Return whether they are those of the last poll, and all nodes are Ready and live."""
+        """Store the database pods. Return whether they are unchanged since the last poll, and all Ready and live."""
         listings = samples.pods or ()
         pods = {(sample.region, pod) for sample in listings for pod in sample.pods}
         is_unchanged = not self._pods or pods == self._pods
@@ -113,7 +113,7 @@ class _LastingSymptom:
 
 
 class StopCondition:
-    """Trips on repeated crashes, or on a symptom that was absent earlier, adds up to the RTO and is still present.
+    """Decides whether to stop a run for the database's sake: after repeated crashes, or a new, lasting symptom.
 
     Args:
         plan: supplies the budgets.
@@ -163,7 +163,7 @@ class StopCondition:
 
 
 class ServiceSampler:
-    """Polls all regions at once, with one lasting session per region and canary.
+    """Polls the database's pods, metrics and canary queries from all regions at once, reusing its SQL sessions.
 
     Args:
         plan: supplies the regions and the canaries.
@@ -188,7 +188,7 @@ class ServiceSampler:
         self._sessions: dict[tuple[str, str], DatabaseSession] = {}
 
     def poll(self) -> Poll:
-        """Poll once. Raises RuntimeError if a region's thread crashed."""
+        """Sample the database's pods, metrics and canaries in all regions. Raises RuntimeError if a thread crashed."""
         results: dict[str, Samples] = {}
 
         def sample(region: str) -> None:
@@ -226,7 +226,7 @@ class ServiceSampler:
         return Samples(operations if is_valid else (), ranges)
 
     def _query(self, database: DatabaseAdapter, region: str, canary: Canary) -> Operation:
-        """Time the query without the login. If a restart has closed the session since the last poll, open another."""
+        """Run a canary query from a region, and return it timed without the login. A closed session is reopened."""
         key, timeout = (region, canary.name), OPERATION_TIMEOUTS[database.engine]
         is_reused, invoked = key in self._sessions, time.monotonic()
         try:
@@ -268,7 +268,7 @@ def sample_first_pods(fleet: Fleet, run: Run) -> list[PodSample]:
 def wait_for_degradation(
     plan: Plan, run: Run, first_pods: Sequence[PodSample], poll: Callable[[], Poll], finished: threading.Event
 ) -> str:
-    """Poll until the stop condition trips, and return the reason; return "" once `finished` is set."""
+    """Poll the database until it degrades, and return the reason; return "" once `finished` is set."""
     condition = StopCondition(plan, first_pods)
     outage = last_outage(run), read_unreachable(run)
     while True:
@@ -292,7 +292,7 @@ def _has_member_on_down_node(clusters: Clusters, probe_set: ProbeSet) -> bool:
 
 
 class DatabaseWatch:
-    """Evaluates the stop condition in a thread. When it trips, the guard refuses all faults and `tripped` is set."""
+    """Polls the database in a thread during a run. If it degrades, `tripped` is set and all faults are refused."""
 
     def __init__(self, run: Run) -> None:
         self.tripped = False
@@ -302,7 +302,7 @@ class DatabaseWatch:
         self._finished = threading.Event()
 
     def start(self, fleet: Fleet, probe_set: Callable[[], ProbeSet], first_pods: Sequence[PodSample]) -> None:
-        """Start, unless there is no database or the run only reads. `probe_set` returns the current probe pods.
+        """Start polling the database, unless there is none or the run has no probe pods (see `probe_set`).
 
         Waits for the first poll, so that the effects of the run's probes are not taken for the baseline. One that takes
         longer than `POLL_INTERVAL` has met a database or a network that was slow already. So will one that asks a

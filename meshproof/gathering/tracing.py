@@ -41,11 +41,11 @@ class ViolatedCheck:
     locations: Collection[Location]
 
     def concerns(self, flow: TracedFlow) -> bool:
-        """Return whether a violation is in a region of the flow, or has no place."""
+        """Return whether the check has a violation in the flow's source or target region, or names no region at all."""
         return not self._regions or not self._regions.isdisjoint((flow.source.region, flow.target.region))
 
     def first_family_of(self, candidates: Iterable[str]) -> str:
-        """Return the first of the `candidates` that the check read; "" if it read none.
+        """Return the first fact family in `candidates` that the check read; "" if it read none.
 
         Only that family's failures count for it. Many checks also read the reachability matrix, but only to rule out
         a partition.
@@ -60,7 +60,7 @@ class ViolatedCheck:
 def start_tracing(
     run: Run, clusters: Clusters, probe_set: ProbeSet, checks: Sequence[ViolatedCheck]
 ) -> Callable[[], None]:
-    """Trace in the background, and return the function that ends it.
+    """Start tracing some of the checks' failed flows in a thread, and return the function that ends the tracing.
 
     That function waits until `TIME_LIMIT` after the start, and writes the traces that have finished. If any has not, it
     cancels `clusters`, so it must follow all their other uses. It raises OSError.
@@ -183,7 +183,7 @@ class _Tracing:
 
     @cached_property
     def _workloads(self) -> set[tuple[Place, IPv4Address | None]]:
-        """The user's pods as they are now: an address in the facts may since have gone to another team's pod."""
+        """The (location, address) of each pod that runs now. An address in the facts may have been reassigned."""
         listed = self._clusters.observe_regions(lambda cluster: cluster.items("/api/v1/pods"), self.gaps, "pods")
         return {
             (Place(region, pod["spec"]["nodeName"], pod["metadata"]["name"]), ipv4_of(pod))

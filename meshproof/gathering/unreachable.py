@@ -122,7 +122,7 @@ def _stays_away(cluster: UnreachableCluster, contact: Contact, restart_time: tim
 
 
 def ask_from_new_pods(fleet: Fleet, regions: Collection[str]) -> list[UnreachableCluster]:
-    """Probe silent regions from a temporary pod in each other one. Without pods, the results have no evidence."""
+    """Probe regions whose API servers are silent from a temporary pod in each other region; return one result each."""
     found = list(map(UnreachableCluster, regions))
     if Capability.PROBE_PODS not in fleet.effective_capabilities:
         return found
@@ -139,7 +139,7 @@ def ask_from_new_pods(fleet: Fleet, regions: Collection[str]) -> list[Unreachabl
 
 
 class ClusterWatch:
-    """Gives up on the clusters that stop responding during a run. It sends no request while their watches work.
+    """Detects API servers that stop responding during a run, so that the run can continue without those clusters.
 
     Args:
         clusters: the clients whose views the `ChangeMonitor` keeps current.
@@ -178,7 +178,7 @@ class ClusterWatch:
                     self.examine(region)
 
     def examine(self, region: str) -> None:
-        """Wait until a cluster responds, or give up on it."""
+        """Wait for a region's API server to respond. If it does not, call `give_up` and abort its exec streams."""
         with closing(Contact(self._clusters.fleet.cluster(region))) as contact:
             if contact.responds(GRACE_PERIOD) or not self._is_active():
                 return

@@ -31,7 +31,7 @@ DNS_SERVERS = ("kube-dns", "coredns")
 def unavailable_nodes(
     plan: Plan, region: str, nodes: Sequence[KubeObject], pods: Sequence[KubeObject], also: Collection[str] = ()
 ) -> dict[str, str]:
-    """Map each node that is not Ready, that only pods still name, or that is in `also`, to why it is needed, or "".
+    """Map the name of each node that is not Ready, deleted or in `also` to why the mesh or database needs it, or "".
 
     `nodes` and `pods` are all those of the region's cluster. A reason completes a sentence about the node.
     """
@@ -53,7 +53,7 @@ def unavailable_nodes(
 def observed_pods(
     plan: Plan, region: str, nodes: Sequence[KubeObject], pods: Sequence[KubeObject], silent: Collection[str] = ()
 ) -> list[KubeObject]:
-    """Omit the pods on nodes that are down, except the database's and the last replicas, whose loss checks must see.
+    """Return the pods without those on down nodes, except database pods and the last replicas of CNI and DNS parts.
 
     `silent` names the nodes that are down although they are Ready. If all nodes are down, no pod is omitted.
     """
@@ -65,14 +65,14 @@ def observed_pods(
 
 
 def read_unavailable_nodes(cluster: Cluster, plan: Plan, also: Collection[str] = ()) -> dict[str, str]:
-    """Return a cluster's `unavailable_nodes`; none if its nodes or pods cannot be listed."""
+    """Map each down node of a cluster to why the mesh or database needs it, or ""; {} if a list request fails."""
     with ignore_errors(f"looking for unavailable nodes in {cluster.region}", ApiError):
         return unavailable_nodes(plan, cluster.region, cluster.items(NODES), list_unfiltered(cluster, PODS), also)
     return {}
 
 
 class ObservedCluster(Cluster):
-    """The client of observers. Its lists of the pods of all namespaces have only the `observed_pods`.
+    """The API client for observers. Its cluster-wide pod lists omit most pods on nodes that are down.
 
     A request for a log or a read-only command raises NotRunning at once, if the view shows that it can only fail.
 
@@ -86,7 +86,7 @@ class ObservedCluster(Cluster):
         self.silent_nodes: Collection[str] = ()
 
     def items(self, path: str, **query: str) -> list[KubeObject]:
-        """Return a collection's items. All-pod lists have only `observed_pods`, if the nodes can be listed."""
+        """Return a collection's items. A list of all pods omits those on down nodes, as `observed_pods` does."""
         items = super().items(path, **query)
         if path == PODS and (hosts := set(filter(None, map(_node_of, items)))):
             with ignore_errors(f"listing the nodes of {self.region}", ApiError):
@@ -161,7 +161,7 @@ def _members(plan: Plan, region: str, pods: Iterable[KubeObject], available: set
 
 
 def _last_replicas(pods: Sequence[KubeObject], available: set[str]) -> list[KubeObject]:
-    """Return the pods, on other nodes, of the shared components that no available node runs."""
+    """Return the pods of shared CNI and DNS components that have no running replica on an `available` node."""
     stranded = [pod for pod in _bound(pods) if _node_of(pod) not in available and _shared_component(pod)]
     if not stranded:
         return []
@@ -204,7 +204,7 @@ def _role(plan: Plan, node: Node) -> str:
 
 
 def _shared_component(pod: KubeObject) -> str:
-    """Name the part of the CNI or of DNS that a pod runs for other nodes too, such as the kvstore; or return ""."""
+    """Return NAMESPACE/COMPONENT for a CNI or DNS pod that also serves other nodes, such as Typha; otherwise ""."""
     name = "" if controller_of(pod)[0] in ("DaemonSet", "Job") else component_of(_labels(pod))
     return name and f"{pod['metadata']['namespace']}/{name}"
 

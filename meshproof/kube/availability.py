@@ -41,7 +41,7 @@ class Part(Enum):
 
 
 def find_down(cluster: Cluster, plan: Plan, part: Part) -> list[Down]:
-    """Return a part's pods that are not Ready, and its workloads that have none.
+    """Return the unready pods, and the workloads without pods, of a cluster's CNI, kube-proxy, DNS or database.
 
     What cannot be read is left out. The result explains failures, and no requirement is met because it is empty.
     """
@@ -77,7 +77,7 @@ def _of_database(cluster: Cluster, plan: Plan, pods: list[KubeObject]) -> Iterat
 
 
 def _of_dns(cluster: Cluster, plan: Plan, pods: Sequence[KubeObject]) -> list[Down]:
-    """Return what is down of cluster DNS. Its Deployment counts as missing only if no other workload serves DNS."""
+    """Return the unready pods of cluster DNS, or its Deployment if that has no pods or is missing."""
     namespace, name = plan.dns.namespace, plan.dns.deployment
     down = list(_of_workloads(cluster, pods, [namespace], {name: DEPLOYMENT}))
     names = [pod["metadata"]["name"] for pod in pods if pod["metadata"]["namespace"] == namespace]
@@ -92,7 +92,7 @@ def _of_dns(cluster: Cluster, plan: Plan, pods: Sequence[KubeObject]) -> list[Do
 def _of_workloads(
     cluster: Cluster, pods: Sequence[KubeObject], namespaces: Collection[str], kinds: dict[str, str]
 ) -> Iterator[Down]:
-    """Yield what is down of the installed workloads. `kinds` has the kind of each workload by its name."""
+    """Yield the workloads' unready pods, and each workload without pods. `kinds` maps their names to their kinds."""
     own = [pod for pod in pods if pod["metadata"]["namespace"] in namespaces and workload_of(pod) in kinds]
     yield from _unready_pods(cluster, own)
     for name in sorted(kinds.keys() - set(map(workload_of, own))):

@@ -70,12 +70,12 @@ def _is_read_only(method: str, path: str, query: Mapping[str, str]) -> bool:
 
 
 def is_refusal(error: BaseException) -> bool:
-    """Return whether the error of a request shows that it had no effect."""
+    """Return whether an error shows that the API server rejected a request, which therefore changed nothing."""
     return isinstance(error, ApiError) and (error.unconfirmed_denial or not error.transient)
 
 
 class Cluster:
-    """One region's API server. Thread-safe. Requests raise ApiError, after the retries that `policy` allows.
+    """A thread-safe client of one region's API server. Requests raise ApiError, after the retries of `policy`.
 
     With `mesh_namespaces`, cluster-wide lists are read from the `view`, which keeps the pods of these namespaces whole.
 
@@ -152,7 +152,7 @@ class Cluster:
         """Do nothing. A subclass raises NotRunning if the container is known to be down."""
 
     def ping(self) -> None:
-        """Read one object, without retries. Unlike /version, that needs etcd. Raises ApiError."""
+        """Test the API server and its etcd by reading the namespace kube-system, without retries. Raises ApiError."""
         self._send("GET", "/api/v1/namespaces/kube-system", {}, None)
 
     def ping_kubelet(self, namespace: str, pod: str, command: list[str], *, within: timedelta) -> None:
@@ -195,7 +195,7 @@ class Cluster:
             query["continue"] = metadata["continue"]
 
     def credential_expiry(self) -> datetime | None:
-        """Return when the credential expires for good; None if it does not say. Raises KubeconfigError."""
+        """Return when the token or client certificate expires; None if unknown or renewed. Raises KubeconfigError."""
         return self._transport.credential_expiry()
 
     def has_namespace(self, name: str) -> bool:
@@ -206,7 +206,7 @@ class Cluster:
         return False
 
     def create(self, path: str, body: KubeObject, **query: str) -> KubeObject:
-        """Create an object in that collection. If it outlives the run, the summary names it."""
+        """Create an object in the collection at `path`, and return it. The run reports it if it is left behind."""
         self._raise_if_cancelled()
         self.before_request()  # an object that was never sent cannot be left behind
         metadata = body.get("metadata", {})
@@ -352,7 +352,7 @@ class Cluster:
         raise error_type(self.region, f"{method} {path}", response.status, reason, retry_after(response.headers))
 
     def _confirm_denial(self, error: RequestError) -> bool:
-        """Return whether a 403 is final. A starting server also refuses the review, or then allows the request."""
+        """Return whether a SelfSubjectAccessReview confirms a 403. An API server that is starting sends false ones."""
         if (review := review_of_denial(str(error))) is None:
             return True
         try:
@@ -440,7 +440,7 @@ class Cluster:
         within: timedelta,
         on_stdout: StdoutHandler | None = None,
     ) -> ExecResult:
-        """Send a request to the pod's multiplexing command and return its response. Raises as `exec`, at once.
+        """Send `stdin` to a long-running command in a pod and return its response. Raises as `exec`, unretried.
 
         All requests to a pod share one stream. If there is none, the command is started and sent `preamble` first.
         The caller applies the policy, because only it can tell whether the response is complete.
@@ -531,7 +531,7 @@ class Cluster:
         return ExecStream(self._transport, path, [*query, ("container", first)], deadline)
 
     def _raise_if_gone(self, path: str, pod_id: str) -> None:
-        """Distinguish a pod that went away from a broken stream."""
+        """Raise PodGone if the pod was deleted or has terminated, to tell that apart from a broken exec stream."""
         try:
             pod = self.get(path)
         except ApiError as error:

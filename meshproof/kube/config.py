@@ -172,12 +172,12 @@ def default_kubeconfig() -> str:
 
 
 def kubeconfig_flag(path: str) -> str:
-    """Return the flag for kubectl and helm. It takes one file; if empty, they read the list from `$KUBECONFIG`."""
+    """Return `--kubeconfig=PATH` for kubectl and helm; with no value if `path` is the list in `$KUBECONFIG`."""
     return f"--kubeconfig={'' if os.pathsep in path and path == default_kubeconfig() else path}"
 
 
 def read_kubeconfig(path: str | Path) -> Kubeconfig:
-    """Read a file, or a list of files as in `$KUBECONFIG`: missing ones are skipped, the first entry of a name wins.
+    """Read and merge kubeconfig files as kubectl does: missing ones are skipped, the first entry of a name wins.
 
     Raises:
         KubeconfigError: the message continues a sentence that begins with the path.

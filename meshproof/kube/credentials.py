@@ -75,7 +75,7 @@ class CredentialSource:
         self._issued: Credential | None = None
 
     def current(self) -> Credential:
-        """Read the files again, or run the plugin if its credential has expired. Raises KubeconfigError."""
+        """Return the user's credential, from its files or, once expired, its exec plugin. Raises KubeconfigError."""
         static = self._static()
         if self._user.exec is None or static != Credential():  # kubectl also prefers any other credential
             return static

@@ -29,7 +29,7 @@ def list_stateful_sets(cluster: Cluster, database: DatabasePlan) -> list[KubeObj
 
 
 def select_database_pods(cluster: Cluster, database: DatabasePlan, pods: list[KubeObject]) -> list[KubeObject]:
-    """Return the `is_member` pods, and operators' pods that the headless Service selects. Raises ApiError."""
+    """Return the database's pods among `pods`, by name, subdomain or its headless Service. Raises ApiError."""
     namespace = database.namespace(cluster.region)
     members, candidates = [], []
     for pod in pods:
@@ -50,7 +50,7 @@ def select_database_pods(cluster: Cluster, database: DatabasePlan, pods: list[Ku
 
 
 def is_member(pod: KubeObject, database: DatabasePlan, region: str) -> bool:
-    """Return whether a pod refers to the headless Service, by its subdomain or by the name SERVICE-ORDINAL.
+    """Return whether a pod is a database node: its subdomain is the headless Service, or its name SERVICE-ORDINAL.
 
     Such a pod counts even with wrong labels, so that they are reported.
     """
@@ -63,7 +63,7 @@ def is_member(pod: KubeObject, database: DatabasePlan, region: str) -> bool:
 
 
 def may_be_member(pod: KubeObject, database: DatabasePlan, region: str) -> bool:
-    """Return whether a pod of the database's namespace shows any sign, other than labels, of being part of it.
+    """Return whether a pod in the database's namespace may be a database node, by its name, owner or containers.
 
     This holds for every pod of `select_database_pods`, whatever its state.
     """
@@ -110,7 +110,7 @@ def _database_traits(container: KubeObject, database: DatabasePlan) -> tuple[boo
 
 
 def literal_environment(container: KubeObject, namespace: str) -> dict[str, str]:
-    """Return the variables that the manifest alone determines. A value may refer to earlier variables."""
+    """Return a container's environment variables whose values follow from its manifest, with references expanded."""
     values: dict[str, str] = {}
     for variable in container.get("env") or ():
         name, source = variable["name"], variable.get("valueFrom")

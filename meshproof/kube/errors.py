@@ -68,7 +68,7 @@ class ApiNotListening(ApiUnreachable):
 
 
 class ClusterUnreachable(ApiNotListening):
-    """The request was not sent, because the run has given up on the cluster. It is never retried."""
+    """A request was not sent, because the run has marked the cluster as unreachable. It is never retried."""
 
     def __init__(self, region: str, lost: bool) -> None:
         reason = f"{region} is lost" if lost else f"the API server of {region} is unreachable"

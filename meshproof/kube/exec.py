@@ -29,7 +29,7 @@ TRAILER = b"\x1eEND OF OUTPUT\n"
 
 @dataclass(frozen=True)
 class ExecResult:
-    """The result of a command."""
+    """The exit code and output of a command that ran in a pod."""
 
     exit_code: int
     stdout: bytes
@@ -137,7 +137,7 @@ def deadline_in(duration: timedelta) -> float:
 
 @contextmanager
 def _timeout(deadline: float) -> Iterator[float]:
-    """Yield the seconds that are left, and translate the errors of websocket-client."""
+    """Yield the seconds until `deadline`, and convert WebSocket errors to DeadlineExceeded or ExecFailed."""
     try:
         if (seconds := deadline - time.monotonic()) <= 0:
             raise TimeoutError

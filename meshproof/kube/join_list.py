@@ -11,7 +11,7 @@ from meshproof.model.plan import DatabasePlan
 
 
 def list_join_config_maps(cluster: Cluster, database: DatabasePlan) -> tuple[str, ...]:
-    """Return the sorted names of the ConfigMaps that the join lists of a cluster's pods need. Raises ApiError."""
+    """Return the sorted names of the ConfigMaps that supply variables to the database's --join. Raises ApiError."""
     names: set[str] = set()
     for pod in list_database_pods(cluster, database):
         names |= _config_map_names(database_container(pod["spec"], database), database.namespace(cluster.region))
@@ -19,7 +19,7 @@ def list_join_config_maps(cluster: Cluster, database: DatabasePlan) -> tuple[str
 
 
 def read_join_variables(cluster: Cluster, spec: KubeObject, database: DatabasePlan) -> tuple[tuple[str, str], ...]:
-    """Return the `join_variables` that a pod with this spec would get if it started now. Raises ApiError.
+    """Return (name, value) of the variables in --join, as a database pod would get them now. Raises ApiError.
 
     A variable is left out if its ConfigMap is absent or may not be read.
     """

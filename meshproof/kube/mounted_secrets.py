@@ -31,7 +31,7 @@ def required_secrets(pods: Iterable[KubeObject]) -> tuple[str, ...]:
 def require_secrets(
     cluster: Cluster, database: DatabasePlan, pods: Iterable[KubeObject], ca_file: str | None
 ) -> Iterator[Established]:
-    """Yield each required Secret. A node certificate in one must be valid under the CAs in `ca_file`, if given.
+    """Verify that the pods' Secrets exist, with node certificates valid under any `ca_file`; yield a line for each.
 
     Raises:
         PreconditionError: that is false or unknown.

@@ -29,7 +29,7 @@ class _Response:
 
 
 class MultiplexedStream:
-    """A stream that the first request opens and later ones share. Thread-safe.
+    """An exec stream to a pod that carries concurrent requests. The first request opens it. Thread-safe.
 
     It has no thread of its own, since a run may have thousands: one of the waiting callers reads for all of them.
     After any failure it accepts no further request, and it is closed when the last pending one returns.
@@ -46,7 +46,7 @@ class MultiplexedStream:
 
     @property
     def usable(self) -> bool:
-        """Whether to send another request."""
+        """Whether the stream accepts another request: it has not failed, been closed, or been idle for too long."""
         return time.monotonic() < self._usable_until
 
     def close(self) -> None:
@@ -157,7 +157,7 @@ class MultiplexedStream:
         )
 
     def _receive(self, stream: ExecStream, deadline: float) -> None:
-        """Read and distribute what arrives next, or wait until another caller has."""
+        """Read the next frames into their requests' responses, or wait while another thread does so."""
         if (remaining := deadline - time.monotonic()) <= 0:
             raise DeadlineExceeded("the exec stream timed out")
         if self._reading:

@@ -31,7 +31,7 @@ def collection(api_version: str) -> str:
 
 
 def delete_abandoned(cluster: Cluster) -> str | None:
-    """Delete the objects that killed runs have left. Return the API version; None if neither is served.
+    """Delete the CalicoNodeStatus objects of killed runs. Return their API version; None if it is not served.
 
     Raises:
         ApiError: a request failed.

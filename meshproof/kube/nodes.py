@@ -29,7 +29,7 @@ def is_cordoned(node: KubeObject) -> bool:
 
 
 def became_unschedulable(node: KubeObject, *, after: datetime) -> bool:
-    """Return whether `spec.unschedulable` may have been set after a time. Its taint, which has the time, follows it."""
+    """Return whether a node is cordoned, and its taint is newer than `after` or has no time yet."""
     spec = node.get("spec") or {}
     taints = spec.get("taints") or ()
     added = next((taint.get("timeAdded") for taint in taints if taint["key"] == UNSCHEDULABLE_TAINT), "")

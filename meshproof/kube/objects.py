@@ -23,7 +23,7 @@ def is_ready(resource: KubeObject) -> bool:
 
 
 def field_mask(*whole: str, **partly: Mapping[str, Any]) -> dict[str, Any]:
-    """Name the fields of an object that `summarize` keeps whole, and those to which it applies another mask."""
+    """Return a mask for `summarize`: it keeps the fields in `whole`, and applies a nested mask to each of `partly`."""
     return {**dict.fromkeys(whole), **partly}
 
 
@@ -65,25 +65,25 @@ def trim(item: KubeObject) -> KubeObject:
 
 
 def reduce_node(node: KubeObject) -> KubeObject:
-    """`trim` a Node, and remove the list of its images."""
+    """Remove `managedFields` and the list of images from a Node, in place, and return it."""
     node.get("status", {}).pop("images", None)
     return trim(node)
 
 
 def is_kept_whole(pod: KubeObject, namespaces: Collection[str]) -> bool:
-    """Return whether a pod is in one of the namespaces or, as every node agent is, in the host network."""
+    """Return whether a pod is cached with all its fields: it is in one of the `namespaces`, or uses hostNetwork."""
     return pod["metadata"]["namespace"] in namespaces or bool(pod["spec"].get("hostNetwork"))
 
 
 def reduce_pod(pod: KubeObject, namespaces: Collection[str]) -> KubeObject:
-    """`trim` a pod that `is_kept_whole`. Of another, keep its identity, addresses, ports, requests and readiness."""
+    """Strip a pod to its identity, addresses, ports, requests and readiness, unless it `is_kept_whole`."""
     if is_kept_whole(pod, namespaces):
         return trim(pod)
     return summarize(pod, _POD_SUMMARY)
 
 
 def summarize(item: KubeObject, mask: Mapping[str, Any]) -> KubeObject:
-    """Return the fields in a `field_mask` of metadata, spec and status. Summaries share values: do not modify them."""
+    """Return an object with only the fields in `mask`. Results share their values, so do not modify them."""
     summary: KubeObject = _project(item, mask)
     for section in summary.values():
         for key, value in section.items():

@@ -22,7 +22,7 @@ def jobs_path(namespace: str) -> str:
 
 
 def owner_job(pod: KubeObject, run: str, ttl: timedelta) -> KubeObject:
-    """Build the Job that is deleted after `ttl`. Its template is one of the pods, which admission policies accept."""
+    """Build a Job that starts no pod and expires after `ttl`, so that the run's pods that it owns are deleted too."""
     labels = pod["metadata"]["labels"] | {RUN: run}
     template = {"metadata": {"labels": labels, "annotations": pod["metadata"]["annotations"]}, "spec": pod["spec"]}
     return {
@@ -39,7 +39,7 @@ def owner_job(pod: KubeObject, run: str, ttl: timedelta) -> KubeObject:
 
 
 def ensure_owner(cluster: Cluster, pod: KubeObject, run: str, ttl: timedelta) -> KubeObject:
-    """Return the controller reference for a Pod of a run. The owner is created if it is missing. Raises ApiError."""
+    """Return the ownerReference for a run's Pod, creating the owning Job and PodTemplate if needed. Raises ApiError."""
     namespace, planned = pod["metadata"]["namespace"], owner_job(pod, run, ttl)
     job = _ensure(cluster, jobs_path(namespace), planned)
     metadata = {
@@ -52,7 +52,7 @@ def ensure_owner(cluster: Cluster, pod: KubeObject, run: str, ttl: timedelta) ->
 
 
 def delete_owner(cluster: Cluster, namespace: str, run: str) -> None:
-    """Delete a run's owner, if it has one, and with it any remaining pod. Raises ApiError."""
+    """Delete the Job that owns a run's pods in a namespace, if any, and with it those pods. Raises ApiError."""
     with suppress_status(HTTPStatus.FORBIDDEN):  # the run could not have created one there either
         cluster.delete(f"{jobs_path(namespace)}/{_job_name(run)}")
 

@@ -48,7 +48,7 @@ _SETUP_EVENTS = {
 
 
 def warning_events(cluster: Cluster, namespace: str) -> list[KubeObject]:
-    """Return the warnings of a namespace; none if they cannot be listed, since they only add detail."""
+    """Return the Warning events of a namespace; [] if they cannot be listed, since they only add detail."""
     with ignore_errors(f"listing the events of {namespace} in {cluster.region}", ApiError):
         return cluster.items(f"/api/v1/namespaces/{namespace}/events", fieldSelector="type=Warning")
     return []
@@ -85,14 +85,14 @@ def workload_problem(workload: KubeObject, events: Sequence[KubeObject]) -> Prob
 
 
 def problem_of(state: State, source: KubeObject) -> Problem:
-    """Return a state with the `reason` and the `message` of a condition, a container state or an event."""
+    """Build a `Problem` from `state` and the reason and redacted message of a condition, container state or event."""
     text = _PREAMBLE.sub("", source.get("message") or "")
     message = textwrap.shorten(redact_log(text), MAX_MESSAGE, placeholder=" ...")
     return Problem(state, source.get("reason") or "", message.rstrip(":"))
 
 
 def last_event(item: KubeObject, events: Sequence[KubeObject], reasons: Collection[str]) -> KubeObject:
-    """Return an object's latest event with one of the reasons, from the time since it is not Ready; {} if none.
+    """Return an object's latest event with one of the `reasons` since it became unready; {} if there is none.
 
     A predecessor of the object has another UID.
     """

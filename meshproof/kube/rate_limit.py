@@ -24,7 +24,7 @@ class TokenBucket:
             time.sleep(delay)
 
     def reserve(self, units: float) -> float:
-        """Take that many requests or bytes, and return the seconds after which they may be sent."""
+        """Take `units` tokens (requests or bytes) from the bucket, and return the seconds to wait before sending."""
         with self._lock:
             now = max(time.monotonic(), self._updated)
             self._tokens = min(self._burst, self._tokens + (now - self._updated) * self._rate) - units

@@ -30,7 +30,7 @@ _PINNED_IMAGE = re.compile(r"@sha256:|:v?\d+\.\d+\.\d+[^/]*$")
 def require_recreation(
     cluster: Cluster, database: DatabasePlan, pods: Iterable[KubeObject], *, scale_down: bool = False
 ) -> list[Established]:
-    """Return each database pod's stores, and what recreates it where. `scale_down`: StatefulSets are scaled to zero.
+    """Verify that deleted database pods would return unchanged and with their data; return what was verified.
 
     An operator's template is not compared with its pods, because no standard field holds their revision.
     """
@@ -73,7 +73,7 @@ def require_rest(cluster: Cluster, database: DatabasePlan, pods: Iterable[KubeOb
 
 
 def require_stateless_recreation(cluster: Cluster, pods: Iterable[KubeObject]) -> list[Established]:
-    """Return what recreates each of some pods without data, such as DNS servers and CNI agents."""
+    """Return the controller that would recreate each stateless pod, such as a DNS pod. Raises PreconditionError."""
     established = []
     for pod in pods:
         name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
@@ -146,7 +146,7 @@ def _require_healthy_node(pod: KubeObject, node: KubeObject) -> None:
 
 
 def _require_schedulable(pod: KubeObject, node: KubeObject) -> str:
-    """Return the node's name, or raise PreconditionError if the pod cannot return to it. No other node may fit."""
+    """Return the node's name, or raise PreconditionError if the pod could not be scheduled on that node again."""
     name = str(node["metadata"]["name"])
     subject = f"node {name} of pod {pod['metadata']['name']}"
     _require_healthy_node(pod, node)
@@ -158,7 +158,7 @@ def _require_schedulable(pod: KubeObject, node: KubeObject) -> str:
 
 
 def _require_same_image(container: KubeObject) -> str:
-    """Return the image. Tags such as latest and v25.2 can move with each release, so a pull could be an upgrade."""
+    """Return a container's image, or raise PreconditionError if a restart could pull another release of its tag."""
     image = container["image"]
     if not _PINNED_IMAGE.search(image) and container["imagePullPolicy"] not in ("IfNotPresent", "Never"):
         raise PreconditionError(

@@ -86,7 +86,7 @@ _registered: set[str] = set()
 
 
 def register(secret: str) -> str:
-    """Mask this value from now on, in this process, and return it.
+    """Remember a secret so that `redact` masks it from now on in this process, and return it unchanged.
 
     A value that could be an ordinary word is masked by syntax only: the password "cockroach" is also a program's name.
     """
@@ -120,7 +120,7 @@ def redact(text: str) -> str:
 
 
 def redact_log(text: str) -> str:
-    """Mask the credentials in a log, also by the names of fields and pairs. In facts, those can be labels."""
+    """Mask credentials in log text: as `redact` does, and also the values of fields that are named like secrets."""
     text = redact(text)
     for pattern in _LOG_PATTERNS:
         text = pattern.sub(_mask, text)

@@ -45,7 +45,7 @@ class RequestPolicy:
         self._unreachable_since = -math.inf  # a server that has never responded is not waited for
 
     def mark_available(self) -> None:
-        """Note that the server has responded, so that its next outage is waited for."""
+        """Record that the API server has responded, so that requests wait for it if it next becomes unreachable."""
         self._unreachable_since = math.inf
 
     def cancel(self) -> None:
@@ -53,7 +53,7 @@ class RequestPolicy:
         self.deadline = -math.inf
 
     def call(self, attempt: Callable[[], T], *, idempotent: bool = True) -> T:
-        """Call `attempt` with retries; return its result or raise its last error, as `UNOBSERVED` if transient."""
+        """Call `attempt`, retrying transient errors, and return its result or raise its last error."""
         first_failure, failures, limit = math.inf, 0, self.timeout.total_seconds()
 
         def should_retry(state: RetryCallState) -> bool:

@@ -32,7 +32,7 @@ _MANAGED_VOLUMES = frozenset(
 def require_durable_stores(
     cluster: Cluster, database: DatabasePlan, pod: KubeObject, node: KubeObject
 ) -> list[Established]:
-    """Return where each store of a pod is, given its Node.
+    """Verify that each data directory of a database pod outlives the pod, and return the volume that holds each.
 
     Raises:
         PreconditionError: a store cannot be located, or is not known to be there for the pod's successor.
@@ -52,7 +52,7 @@ def require_durable_stores(
 
 
 def has_ephemeral_store(pod: KubeObject, database: DatabasePlan) -> bool:
-    """Return whether a store is proven to be lost with the pod. False does not mean that deleting the pod is safe."""
+    """Return whether a data directory of a database pod is known to be lost with it. False can mean unknown."""
     try:
         volumes = [volume for _, volume in _locate_stores(pod, database)]
     except PreconditionError:

@@ -46,7 +46,7 @@ _LOADER_LOCK = threading.Lock()
 
 
 class Transport:
-    """The API server of a kubeconfig context. Thread-safe and rate-limited. Redirects are not followed.
+    """The HTTP and WebSocket client of a kubeconfig context. Thread-safe and rate-limited; follows no redirects.
 
     Attributes:
         server: its URL, without a trailing slash.
@@ -233,7 +233,7 @@ class Transport:
         return {f"{section}s": [{"name": "only", section: content}] for section, content in sections.items()}
 
     def _connect(self, manager: urllib3.PoolManager, timeout: float) -> Any:
-        """Connect a socket with the pool's settings: websocket-client would apply its own proxy rules."""
+        """Open a socket to the API server with the HTTP pool's TLS and proxy settings, for use by a WebSocket."""
         pool = manager.connection_from_url(self.server)
         peer = manager.proxy or self._url
         connection: Any = pool.ConnectionCls(
@@ -275,7 +275,7 @@ def _as_utf8(header: str) -> str:
 
 
 def _consume_tls_files(settings: Configuration) -> ssl.SSLContext:
-    """Load the loader's files once and unset them, so that no key stays on disk for urllib3 to read per connection."""
+    """Return an SSL context from the CA and client key files in `settings`, and unset them so they can be deleted."""
     # As in Go: an intermediate CA can be the trust anchor, and a CA needs none of the extensions of strict mode.
     context = urllib3.util.create_urllib3_context(verify_flags=ssl.VERIFY_X509_PARTIAL_CHAIN)
     try:

@@ -43,7 +43,7 @@ _EQUALITY = re.compile(r"([\w./-]+)=([\w.-]*)")
 
 
 class ListerWatcher(Protocol):
-    """The requests that a view makes; see `Cluster`."""
+    """The list and watch requests that a `ClusterView` needs from an API client, such as `Cluster`."""
 
     def list_pages(self, path: str, transform: Transform, /) -> ObjectList:
         """List a collection."""
@@ -68,7 +68,7 @@ class Change:
 
 
 class ClusterView:
-    """The objects of one cluster. Thread-safe. A kind is listed on first use. Readers must not modify the objects.
+    """A thread-safe watch cache of a cluster's Nodes, Pods, Services and EndpointSlices. Do not modify its objects.
 
     Args:
         api: the cluster.
@@ -85,7 +85,7 @@ class ClusterView:
         }
 
     def items(self, path: str, **query: str) -> list[KubeObject] | None:
-        """Answer a list request from memory; None if the API server has to. Raises ApiError."""
+        """Return a collection's items from the cache; None if the cache cannot answer this query. Raises ApiError."""
         if path in self._informers and not query:
             return self._informers[path].items()
         if path == PODS and query.keys() == {"labelSelector"} and self._informers[PODS].is_current:
@@ -103,7 +103,7 @@ class ClusterView:
         return time.monotonic()
 
     def is_current(self, *paths: str) -> bool:
-        """Return whether these kinds are being watched."""
+        """Return whether the cache of each collection in `paths` is kept up to date by a working watch."""
         return all(self._informers[path].is_current for path in paths)
 
     def is_watch_denied(self, *paths: str) -> bool:
@@ -111,7 +111,7 @@ class ClusterView:
         return any(self._informers[path].watch_denied for path in paths)
 
     def changes(self, path: str, since: float) -> list[Change]:
-        """Return the changes of a kind that were seen after a `mark`, oldest first, without a request."""
+        """Return the cached changes of a collection since a time from `mark`, oldest first, without a request."""
         return self._informers[path].changes(since)
 
     def close(self) -> None:
@@ -120,7 +120,7 @@ class ClusterView:
             informer.stop()
 
     def _select_pods(self, selector: str) -> list[KubeObject] | None:
-        """Return the pods that match an equality-based selector; None for another, or if one is only summarized."""
+        """Return the cached pods that match an equality selector; None for other selectors or stripped pods."""
         terms = [_EQUALITY.fullmatch(term) for term in selector.split(",")]
         if not all(terms):
             return None
@@ -130,7 +130,7 @@ class ClusterView:
 
 
 class Informer:
-    """The objects of one kind, and the thread that watches them."""
+    """A cache of the Kubernetes objects of one kind, which a watch thread keeps up to date."""
 
     def __init__(
         self, api: ListerWatcher, path: str, transform: Transform, clock: Callable[[], float] = time.monotonic
@@ -161,7 +161,7 @@ class Informer:
             return [self._objects[key] for key in sorted(self._objects)]
 
     def peek(self, key: str) -> KubeObject | None:
-        """Return the object NAMESPACE/NAME, if the objects are current."""
+        """Return the cached object with the key NAMESPACE/NAME; None if it is absent or the cache is stale."""
         with self._lock:
             return self._objects.get(key) if self.is_current else None
 
@@ -171,7 +171,7 @@ class Informer:
             return list(takewhile(lambda change: change.at >= since, reversed(self._changes)))[::-1]
 
     def synchronize(self) -> None:
-        """List the kind unless it is current. Concurrent callers share one list, or its ApiError."""
+        """List the objects and start a watch, unless the cache is current. Concurrent callers share one ApiError."""
         attempts = self._attempts
         with self._listing:
             if self.is_current:
@@ -229,7 +229,7 @@ class Informer:
                     self._watcher = None
 
     def _watch_first_period(self, version: str) -> str:
-        """Watch for one period, and note a 403 as a missing permission: the server has just answered the list."""
+        """Run the first watch request and return the next resourceVersion. A 403 sets `watch_denied` and is raised."""
         try:
             version = self._watch_one_period(version)
         except ApiError as error:

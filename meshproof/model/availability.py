@@ -17,7 +17,7 @@ def quoted(text: str) -> str:
 
 
 def without_markup(text: str) -> str:
-    """Return text from a cluster such that no report shows a part of it as a command."""
+    """Return text from a cluster with its backticks replaced, so that no report shows a part of it as a command."""
     return text.replace("`", "'")
 
 
@@ -80,7 +80,7 @@ class Problem:
 
     @property
     def quotation(self) -> str:
-        """The message in quotation marks; "" without one. Whoever can create an Event chooses the words."""
+        """The message, in quotation marks unless it is about an exited container; "" if there is none."""
         return quoted(self.message) if self.message and not self.container else self.message
 
     def __str__(self) -> str:

@@ -16,7 +16,7 @@ from meshproof.model.verdict import GapReason
 
 @dataclass(frozen=True)
 class Bug:
-    """The event that `report_bug` logs."""
+    """The log event for an unexpected exception, which `report_bug` emits."""
 
     summary: str
 
@@ -48,7 +48,7 @@ def report_remote_bug(component: str, *, exception: str, location: str, tracebac
 
 
 def as_inconclusive(error: Exception, *, component: str, context: str) -> RequirementInconclusive:
-    """Log why a component produced no facts, and return the error for the checks that need them.
+    """Log why a component produced no facts, and return the error that makes the dependent checks inconclusive.
 
     Args:
         error: what it raised.

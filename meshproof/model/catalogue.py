@@ -143,7 +143,7 @@ class Requirement:
     direct_effects: frozenset[str] = frozenset()
 
     def advice_for(self, finding: Finding | None) -> Advice:
-        """Return the advice of a violation: its own, or else the next check of its setting or of this entry."""
+        """Return a finding's own advice, or else a next check for its setting or for this requirement."""
         if finding and finding.advice:
             return finding.advice
         if finding and finding.setting:
@@ -201,7 +201,7 @@ def missing_capability_verdict(fleet: Fleet, needs: frozenset[Capability]) -> Ve
 
 
 def _enabling_step(fleet: Fleet, missing: frozenset[Capability], tier: Tier) -> str:
-    """Return the lines for the environment file, or else the command, that lead to some missing capabilities."""
+    """Return the remedy that enables the missing capabilities: keys to set in the file, a command to run, or ""."""
     disabled = missing - fleet.enabled_capabilities - {Capability.DISRUPTION}
     keys = [_LINES.get(capability, key) for capability, key in ENABLED_BY.items() if capability in disabled]
     if tier > fleet.tier:
@@ -215,7 +215,7 @@ def _enabling_step(fleet: Fleet, missing: frozenset[Capability], tier: Tier) -> 
 
 
 def set_in_file(*keys: str) -> str:
-    """Return the step that sets some keys of the environment file. Most keys need further permissions."""
+    """Return the advice to set these keys in the environment file, and then to run `meshproof rbac --apply`."""
     return f"set {' and '.join(keys)} in {FILE}, then run `meshproof rbac {FILE} --apply`"
 
 
@@ -232,7 +232,7 @@ class FailureMode:
     controls: tuple[str, ...] = ()
 
     def is_ruled_out(self, outcomes: Mapping[str, Outcome]) -> bool:
-        """Return whether the failure mode has controls that apply, and all of those are met."""
+        """Return whether at least one of the requirements in `controls` applies, and all that apply are met."""
         return bool(met_controls(self.controls, outcomes))
 
 
@@ -286,7 +286,7 @@ class Catalogue:
         return {entry.id: entry for entry in self.requirements}
 
     def with_controls(self, entry: Requirement, outcomes: Mapping[str, Outcome]) -> Requirement:
-        """Return the entry without the effects that need an implied failure mode which a run's outcomes rule out.
+        """Return the requirement without the higher-layer effects whose implied failure mode `outcomes` rule out.
 
         A mode that the entry's `causes` name stays: the violation can concern traffic that the controls do not send.
         A requirement that does not apply to the design is no effect either.

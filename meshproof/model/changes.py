@@ -34,7 +34,7 @@ class Dependency(IntEnum):
 
 @dataclass(frozen=True)
 class ClusterChange:
-    """One object that came, went or restarted. Times are those of the runner.
+    """A cluster object that appeared, disappeared or restarted during a run. Times are those of the runner.
 
     Attributes:
         description: such as "pod kube-system/coredns-1 was deleted".
@@ -59,7 +59,7 @@ class ClusterChange:
     services_only: bool = False
 
     def is_at(self, location: Location) -> bool:
-        """Return whether the changed object may be at one of the places. Without places, it may."""
+        """Return whether the changed object may be in a region or on a node of the location; True if it names none."""
         places = (*location.places, *location.targets)
         if not places:
             return True
@@ -69,7 +69,7 @@ class ClusterChange:
         return self.node in local_nodes or "" in local_nodes
 
     def is_on_path(self, location: Location) -> bool:
-        """Return whether packets between the ends of a path may depend on the object."""
+        """Return whether traffic on the location's path may depend on the changed object; True if it is no path."""
         if not location.has_both_ends:
             return True
         to_pods = all(target.node or target.pod for target in location.targets)
@@ -126,11 +126,11 @@ class FinalViolation:
 
     @classmethod
     def of(cls, check: str, verdict: Verdict) -> Self:
-        """Prepare a verdict for storage."""
+        """Return the record of a check's verdict, with the locations of its findings stored separately."""
         return cls(check, verdict, tuple(locate(finding.subject) for finding in verdict.findings))
 
     def located_verdict(self) -> Verdict:
-        """Return the verdict with the places of its findings."""
+        """Return the verdict with the stored locations attached again to the subjects of its findings."""
         findings = []
         for finding, location in zip(self.verdict.findings, self.locations, strict=True):
             subject = Subject(finding.subject)
@@ -140,7 +140,7 @@ class FinalViolation:
 
 
 def merge_violations(later: Verdict, earlier: Verdict) -> Verdict:
-    """Add to a violated verdict those earlier violations that it does not repeat.
+    """Return the `later` verdict plus the violations of the `earlier` one that it does not repeat.
 
     The same place is not enough: a waiver may cover only the later subject.
     """
@@ -152,7 +152,7 @@ def merge_violations(later: Verdict, earlier: Verdict) -> Verdict:
 
 
 def recurrence_key(finding: Finding) -> Hashable:
-    """Return what stays the same if a violation recurs. Figures, protocols and the addresses of probe pods vary."""
+    """Return a key that is equal for recurrences of a violation, even with other figures or probe pod addresses."""
     location = locate(finding.subject)
     names_node = any(place.node for place in (*location.places, *location.targets))
     path = replace(location, traffic=()), frozenset(traffic.port for traffic in location.traffic)

@@ -39,7 +39,7 @@ def cluster_ipv4(spec: Mapping[str, Any]) -> IPv4Address | None:
 
 
 class CidrIndex:
-    """Many CIDRs, for many tests of overlap. Each takes logarithmic time."""
+    """An index of CIDRs that tests in logarithmic time whether another CIDR overlaps one of them."""
 
     def __init__(self, cidrs: Iterable[IPv4Network]) -> None:
         ranges = sorted(map(_bounds, cidrs))

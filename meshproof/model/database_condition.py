@@ -37,7 +37,7 @@ HEALTHY = DatabaseCondition()
 
 @dataclass(frozen=True)
 class PodListing:
-    """What Kubernetes shows of the database. The default is nothing.
+    """The database pods that the Kubernetes API lists, and the regions that were listed. Empty by default.
 
     Attributes:
         regions: those whose pods were listed, so that a pod which is not in `pods` does not exist.

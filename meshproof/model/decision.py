@@ -53,7 +53,7 @@ class Context:
 
 
 def decide(finding: Finding, context: Context, *, is_gap: bool) -> Decision:
-    """Decide one violation or gap. The first rule that matches wins."""
+    """Return what a violation or gap means for the gate (waived, advisory, undecided or fails), with the reason."""
     advisory = Status.ADVISORY_GAP if is_gap else Status.ADVISORY
     if waivers := _waivers_for(finding, context, is_gap=is_gap):
         return Decision(Status.WAIVED, f"it is waived until {waivers[0].expiry} by {waivers[0].owner}")
@@ -69,7 +69,7 @@ def decide(finding: Finding, context: Context, *, is_gap: bool) -> Decision:
 
 
 def _decide_missing_access(gap: Finding, context: Context) -> Decision | None:
-    """Decide a gap that more access would close, as for a check that was not tested; None for other gaps."""
+    """Return the decision for a gap caused by missing access or a withheld measurement; None for other gaps."""
     status = Status.ADVISORY_GAP if context.requirement.level is Level.SHOULD else Status.UNDECIDED
     if gap.reason is GapReason.FORBIDDEN:
         return Decision(status, "a permission is missing")
@@ -124,7 +124,7 @@ def _controls_of(finding: Finding, requirement: Requirement, *, is_gap: bool) ->
 
 
 def _met_controls_of(finding: Finding, context: Context, *, is_gap: bool) -> list[str]:
-    """Return the controls of a finding that apply, if all are met and they measured what the finding is about."""
+    """Return the ids of a finding's applicable controls if all are met and cover its subject; otherwise []."""
     controls = _controls_of(finding, context.requirement, is_gap=is_gap)
     outcomes: dict[str, Outcome] = {}
     paths: list[Location] = []
@@ -138,7 +138,7 @@ def _met_controls_of(finding: Finding, context: Context, *, is_gap: bool) -> lis
 
 
 def _is_measured(location: Location, paths: Sequence[Location]) -> bool:
-    """Return whether the paths include the nodes of a location, in its direction and with its traffic.
+    """Return whether the measured `paths` include the nodes of a location, in its direction and with its traffic.
 
     A control without paths has measured the regions as a whole, and so says nothing about one node or protocol.
     A subject without a place may have lost it in an f-string, so no measurement is known to cover it.
@@ -204,16 +204,16 @@ def decide_verdict(verdict: Verdict, context: Context) -> tuple[Verdict, tuple[W
 
 
 def decide_outcome(outcome: Outcome, requirement: Requirement) -> tuple[Decision, ...]:
-    """Decide a result that has no findings, such as an error or a skipped check. A met one needs no decision."""
+    """Return the gate decision for an outcome without findings, such as an error; () if met, waived or inapplicable."""
     if outcome in (Outcome.MET, Outcome.NOT_APPLICABLE, Outcome.WAIVED):
         return ()
     return (decide(Finding("", "", ""), Context(requirement), is_gap=outcome is not Outcome.VIOLATED),)
 
 
 def state_missing_access(verdict: Verdict, missing_capability: Verdict | None = None) -> Verdict:
-    """Report an inconclusive verdict as not tested, if a missing permission or capability explains its worst gap.
+    """Turn an inconclusive verdict into not tested, if a missing permission or capability explains its worst gap.
 
-    So is one whose measurement was withheld.
+    The same applies if its measurement was withheld. Any other verdict is returned unchanged.
 
     Args:
         verdict: a decided verdict.
@@ -240,7 +240,7 @@ def state_missing_access(verdict: Verdict, missing_capability: Verdict | None = 
 
 
 def limit_verdict(verdict: Verdict, places: Collection[Place]) -> Verdict:
-    """Remove the findings that concern only other places. No places means no limit.
+    """Return the verdict with only the findings that concern one of `places`; unchanged if `places` is empty.
 
     If no finding remains, the result is "not covered" and not "met", because a check can stop at the first fault.
     """

@@ -24,7 +24,7 @@ RECREATED = "none is needed: the pods' controllers recreate them"
 
 @dataclass(frozen=True, kw_only=True)
 class Disruption:
-    """A change to the environment.
+    """The declaration of a disruptive change that a check makes: its target, impact and rollback.
 
     Attributes:
         fault: what is done.

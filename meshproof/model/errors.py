@@ -11,7 +11,7 @@ class MeshproofError(Exception):
 
 
 class ObservationError(MeshproofError):
-    """Something could not be observed. The gap or verdict that results takes over `gap_reason`."""
+    """An error that prevented an observation. Its `gap_reason` is copied to the resulting gap or verdict."""
 
     def __init__(self, message: str = "", gap_reason: GapReason | None = None) -> None:
         super().__init__(message)

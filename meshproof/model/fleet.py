@@ -390,7 +390,7 @@ class Fleet:
         return f"{self.probe_namespace[:55]}-outages"
 
     def may_inject(self, region: str, *modes: OutageMode) -> bool:
-        """Return whether `chosen_outages` leaves one of these outages possible in a region."""
+        """Return whether one of these outage modes is chosen for the region; True if no outages were chosen at all."""
         chosen = self.chosen_outages
         return not chosen or any(outage.mode in modes and region in outage.regions for outage in chosen)
 

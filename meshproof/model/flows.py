@@ -36,7 +36,7 @@ class FlowEnd:
 
     @classmethod
     def parse(cls, text: str) -> FlowEnd:
-        """Parse the notation of `from` and `to`."""
+        """Parse the `from` or `to` value of a declared flow. All fields are empty if the text is invalid."""
         match = _END.fullmatch(text)
         return cls(**match.groupdict("")) if match else cls()
 

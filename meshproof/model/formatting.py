@@ -108,7 +108,7 @@ def missing_pair_gaps(plan: Plan, seen: Container[tuple[str, str]], expected: st
 
 @cache
 def qualify_name(node: NodeKey) -> NodeRef:
-    """Return the reference to a node."""
+    """Return a (region, name) pair as a `NodeRef`, whose text includes the region."""
     return NodeRef(*node)
 
 
@@ -131,5 +131,5 @@ def escape_controls(text: str, backslash: str = "\\") -> str:
 
 
 def on_one_line(text: str) -> str:
-    """Join the lines of an error with semicolons. A verdict keeps only the first line, and would lose the remedy."""
+    """Join the lines of a text with semicolons, because a verdict keeps only the first line of an error."""
     return "; ".join(" ".join(line.split()) for line in text.splitlines())

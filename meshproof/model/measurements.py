@@ -30,7 +30,7 @@ def format_groups(pairs: Iterable[tuple[Hashable, Hashable]], label: str = "") -
 
 
 def format_durations(seconds: Iterable[float | None], label: str) -> str:
-    """Give the range of durations: "RTT 0.41 to 62.10 ms"."""
+    """Format the range of durations (seconds) in milliseconds: "RTT 0.41 to 62.10 ms", or "RTT not measured"."""
     known = [value * 1000 for value in seconds if value is not None]
     return f"{label} {min(known):.2f} to {max(known):.2f} ms" if known else f"{label} not measured"
 

@@ -4,7 +4,7 @@ from enum import Flag, auto
 
 
 class NetworkUse(Flag):
-    """`BULK` and `QUIET` never run at the same time. `BULK | QUIET` runs beside neither."""
+    """The kind of traffic of an observer or check. A `BULK` use and a `QUIET` use never run at the same time."""
 
     LIGHT = 0
     """A few packets on each path, with a result that no queue changes. Such a use never waits."""

@@ -189,7 +189,7 @@ class Budgets(Section):
     """The keys whose default a lab has scaled for its host."""
 
     def declares(self, key: str) -> bool:
-        """Return whether a limit is the user's, rather than a default of ours."""
+        """Return whether the environment file sets the budget `key`, even if to its default value."""
         is_default = key in self.scaled_defaults or getattr(self, key) == getattr(Budgets, key)
         return key in self.written_defaults or not is_default
 
@@ -199,7 +199,7 @@ class Budgets(Section):
         return max(1.0, self.convergence / Budgets.convergence)
 
     def extend(self, timeout: timedelta) -> timedelta:
-        """Lengthen a wait for a kubelet or a controller by `timeout_factor`."""
+        """Return a timeout multiplied by `timeout_factor`, which is above 1 if `convergence` exceeds its default."""
         return timeout * self.timeout_factor
 
     @property
@@ -355,17 +355,17 @@ class RegionPlan(Section, kw_only=True):
 
     @property
     def min_node_count(self) -> int:
-        """The fewest nodes that the design allows. Without `max_node_count`, `node_count` is no limit."""
+        """The fewest nodes that the design allows: `node_count` if `max_node_count` is set, otherwise 1."""
         return self.node_count if self.max_node_count else 1
 
     @property
     def has_fixed_size(self) -> bool:
-        """Whether the limits rule out an autoscaler."""
+        """Whether `max_node_count` equals `node_count`, which rules out an autoscaler."""
         return self.max_node_count == self.node_count
 
     @property
     def node_counts(self) -> range:
-        """The allowed numbers of nodes: from `node_count` to `max_node_count`, if that is set."""
+        """The numbers of nodes from `node_count` to `max_node_count`; only `node_count` if no maximum is set."""
         return range(self.node_count, (self.max_node_count or self.node_count) + 1)
 
     @property
@@ -448,12 +448,12 @@ class UnderlayPlan(Section):
 
     @property
     def admits_probes(self) -> bool:
-        """Whether the probes' own traffic must pass between regions."""
+        """Whether firewalls must let probe traffic pass between regions: true unless `probe_traffic` is false."""
         return self.probe_traffic is not False
 
     @property
     def is_path_mtu_assumed(self) -> bool:
-        """Whether `path_mtu` is its default, or what `init` drafts for Google Cloud."""
+        """Whether `path_mtu` may be a guess: it equals the default, 1500, or that of Google Cloud, 1460."""
         return self.path_mtu in (UnderlayPlan.path_mtu, GCP_MTU)
 
 
@@ -625,7 +625,7 @@ class DatabasePlan(Section, kw_only=True):
         return dict(self.service_account_by_region).get(region, self.service_account)
 
     def operator_in(self, region: str) -> tuple[str, str] | None:
-        """Return (namespace, name) of the operator's Deployment; the namespace defaults to the database's."""
+        """Return (namespace, name) of the database operator's Deployment in a region; None without an operator."""
         namespace, _, name = (self.operator or "").rpartition("/")
         return (namespace or self.namespace(region), name) if name else None
 
@@ -651,7 +651,7 @@ class DatabasePlan(Section, kw_only=True):
         return f"{self.namespace(region)}.svc.{self.domain(region)}"
 
     def pod_domain(self, region: str) -> str:
-        """Return what follows the pod's name in `pod_fqdn`."""
+        """Return the DNS domain of a region's database pods: their FQDN without the pod's name."""
         if cluster := dict(self.clusterset_ids).get(region):
             return f"{cluster}.{self.service_in(region)}.{self.namespace(region)}.svc.{CLUSTERSET_DOMAIN}"
         return f"{self.service_in(region)}.{self.zone(region)}"
@@ -661,7 +661,7 @@ class DatabasePlan(Section, kw_only=True):
         return f"{pod}.{self.pod_domain(region)}"
 
     def pod_aliases(self, region: str, pod: str, client_region: str) -> tuple[str, ...]:
-        """Return the names of a pod for database pods in `client_region`: the FQDN, then those via the search list."""
+        """Return the DNS names by which database pods in `client_region` can resolve a pod, the FQDN first."""
         names = [self.pod_fqdn(region, pod)]
         short = f"{pod}.{self.service_in(region)}.{self.namespace(region)}"
         if region == client_region or (self.domain(region) == self.domain(client_region) and not self.clusterset_ids):
@@ -794,12 +794,12 @@ class PolicyPlan(Section):
 
     @cached_property
     def roles(self) -> tuple[PolicyRole, ...]:
-        """The roles of pods."""
+        """The roles that consist of pods, without those of external hosts."""
         return tuple(role for role in self.all_roles if not role.external)
 
     @cached_property
     def allow(self) -> tuple[AllowedFlow, ...]:
-        """The flows between pods."""
+        """The allowed flows between roles of pods, without those to or from external hosts."""
         return tuple(flow for flow in self.all_flows if not self._external(flow))
 
     @cached_property
@@ -808,7 +808,7 @@ class PolicyPlan(Section):
         return tuple(filter(None, map(self._external, self.all_flows)))
 
     def external_flows(self, region: str, *, ingress: bool) -> list[ExternalFlow]:
-        """Return the `external` flows of a region's database pods in one direction."""
+        """Return the allowed flows between a region's database pods and external hosts, in one direction."""
         in_region = (flow for flow in self.external if not flow.regions or region in flow.regions)
         return [flow for flow in in_region if flow.ingress == ingress]
 
@@ -963,7 +963,7 @@ class Plan(Section, kw_only=True):
 
     @property
     def cni(self) -> Cni:
-        """`cni.kind`."""
+        """The CNI that connects the clusters: the key `cni.kind`."""
         return self.cni_settings.kind
 
     @property
@@ -973,7 +973,7 @@ class Plan(Section, kw_only=True):
 
     @property
     def bgp(self) -> BgpTopology:
-        """`cni.bgp`, or its default. Only Calico with VXLAN can do without BGP."""
+        """The BGP topology within a cluster: `cni.bgp`, or by default none for VXLAN without ASNs, else reflectors."""
         overlay = self.cni is Cni.CALICO_BGP and self.encapsulation is Encapsulation.VXLAN
         without_bgp = overlay and all(region.as_number is None for region in self.regions)
         return self.cni_settings.bgp or (BgpTopology.NONE if without_bgp else BgpTopology.ROUTE_REFLECTORS)
@@ -986,7 +986,7 @@ class Plan(Section, kw_only=True):
 
     @property
     def services_routed(self) -> bool:
-        """`cni.services_routed`; by default true for Calico with BGP."""
+        """Whether Service CIDRs are routed between clusters: `cni.services_routed`, by default for Calico with BGP."""
         if self.cni_settings.services_routed is None:
             return self.cni is Cni.CALICO_BGP and self.bgp is not BgpTopology.NONE
         return self.cni_settings.services_routed
@@ -1003,7 +1003,7 @@ class Plan(Section, kw_only=True):
 
     @property
     def has_typha(self) -> bool:
-        """`cni.typha`; by default true. Meaningless without Calico."""
+        """Whether Calico runs Typha: `cni.typha`, by default true. Meaningless without Calico."""
         return self.cni_settings.typha is not False
 
     @property
@@ -1040,7 +1040,7 @@ class Plan(Section, kw_only=True):
         return tuple(cidr for region in self.regions for cidr in region.node_cidrs)
 
     def may_share_pod_subnets(self, *regions: RegionPlan) -> bool:
-        """Return whether the VPC allocates each pod address of these regions, and no CNI routes by their CIDRs."""
+        """Return whether these regions may share pod subnets: routing is native, and the VPC allocates each pod IP."""
         return self.cni is Cni.NATIVE and all(region.allocates_per_pod for region in regions)
 
     @property
@@ -1082,7 +1082,7 @@ class Plan(Section, kw_only=True):
         return [name for name in names if name in (end.region, end.role)] or names
 
     def source_role(self, flow: DeclaredFlow) -> PolicyRole | None:
-        """Return the pods that send a flow; None for a region, from which a pod without a role sends."""
+        """Return the role of the pods that send a declared flow; None if its source is a region."""
         end = FlowEnd.parse(flow.source)
         roles = {role.name: role for role in (self.policy.roles if self.policy else ())}
         return PolicyRole(namespaces=(end.namespace,)) if end.namespace else roles.get(end.role)

@@ -8,7 +8,7 @@ from meshproof.model.errors import MeshproofError
 
 
 class Established(NamedTuple):
-    """An observation that makes a disruption safe. `topic` is one word, such as "Store"."""
+    """A verified precondition of a disruption, as text. `topic` is one word, such as "Store"."""
 
     topic: str
     text: str
@@ -26,7 +26,7 @@ class PreconditionError(MeshproofError):
 
 @contextmanager
 def reading(subject: str) -> Iterator[None]:
-    """Raise PreconditionError if the block meets an absent or malformed field, so that it needs no default values."""
+    """Turn an error from an absent or malformed field in the block into a PreconditionError about `subject`."""
     try:
         yield
     except KeyError as error:

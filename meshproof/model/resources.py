@@ -10,7 +10,7 @@ from meshproof.logs import log
 
 @dataclass(frozen=True)
 class KubeResource:
-    """The object at an API path. `owners` are its ownerReferences, in the form of `name`."""
+    """A Kubernetes object, by region and API path. `owners` are its ownerReferences, in the form of `name`."""
 
     region: str
     path: str
@@ -40,7 +40,7 @@ Resource: TypeAlias = KubeResource | SqlDatabase
 
 @dataclass(frozen=True)
 class ResourceEvent:
-    """A resource was deleted, or else may have been created."""
+    """The log event that a run has deleted a resource or, if `deleted` is false, may have created it."""
 
     resource: Resource
     deleted: bool

@@ -37,7 +37,7 @@ Peer = TypeVar("Peer", bound=OnNode)
 
 @dataclass(frozen=True)
 class NodeSample:
-    """A reproducible sample in which each node has at least `peers` peers per region, or all nodes of a smaller one."""
+    """A seeded sample of node pairs, in which each node has at least `peers` peers per region, or all if fewer."""
 
     seed: str
     peers: int = PEERS
@@ -69,7 +69,7 @@ def shuffle_key(seed: str, node: NodeKey) -> bytes:
 
 
 def choose_sample(nodes: Iterable[NodeKey], limit: int, seed: str, peers: int = PEERS) -> NodeSample | None:
-    """Return a sample if there are more than `limit` ordered node pairs and it would omit some; otherwise None."""
+    """Return a sample of node pairs if there are over `limit` ordered pairs and it would omit some; else None."""
     sizes = Counter(region for region, _ in set(nodes))
     total = sizes.total()
     return NodeSample(seed, peers) if total * (total - 1) > limit and max(sizes.values()) > peers else None
@@ -94,7 +94,7 @@ def remote_targets(peers: Iterable[Peer], sample: NodeSample) -> dict[NodeKey, l
 def required_pairs(
     sample: NodeSample | None, sources: Sequence[NodeKey], targets: Sequence[NodeKey], probed: Iterable[NodePair]
 ) -> list[NodePair]:
-    """Return the pairs that need a result for a verdict to be met: all pairs, unless there is a sample.
+    """Return the node pairs that need a probe result for a verdict to be met: all pairs, unless there is a sample.
 
     With a sample, these are the probed pairs, and the sampled pairs of each node that was not a source or not a target
     for some region. The sample itself cannot be required, because it shifts if a node joins or leaves during the run.
@@ -109,7 +109,7 @@ def required_pairs(
 
 
 def coverage_note(pairs: Collection[NodePair]) -> str:
-    """Return " (sampled: 2% of node pairs)", or "" if the distinct `pairs` are all between their nodes.
+    """Return a suffix such as " (sampled: 2% of node pairs)"; "" if `pairs` has every pair of its nodes.
 
     Only the directed region pairs that occur in `pairs` count.
     """
@@ -134,7 +134,7 @@ def group_pairs(
     probed: Iterable[tuple[End, End]],
     region_of: Callable[[End], str],
 ) -> list[tuple[frozenset[End], list[End]]]:
-    """Group failed pairs into (sources, targets), as `group_by_location` does.
+    """Group failed (source, target) pairs into (sources, targets), where all the targets have the same sources.
 
     In a sample no two targets have the same sources, so a directed region pair in which all probes failed is one group.
     """

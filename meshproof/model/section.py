@@ -41,7 +41,7 @@ def derived(*, default: Any, stored: bool = False) -> Any:
 
 @dataclass_transform(frozen_default=True, field_specifiers=(setting, derived))
 class Section:
-    """A mapping that rejects unknown keys. Only `parse` validates; the constructor takes values as they are stored."""
+    """The base class of a section of the environment file: a frozen dataclass whose `parse` rejects unknown keys."""
 
     __pydantic_config__: ClassVar[dict[str, Any]] = {"extra": "forbid", "serialize_by_alias": True}
 
@@ -119,7 +119,7 @@ class Notation:
 
 @dataclass(frozen=True)
 class FromMapping:
-    """Annotates a tuple that the environment file writes as a mapping, which could not be hashed.
+    """An annotation for a field that is stored as a hashable tuple, but is a mapping in the environment file.
 
     The items are (key, value) pairs; or with `named`, the values with the key as their `name`.
     """

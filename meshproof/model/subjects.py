@@ -48,7 +48,7 @@ class Traffic:
     only_port: bool = False
 
     def overlaps(self, other: Traffic) -> bool:
-        """Return whether one fault can affect both."""
+        """Return whether both have the same protocol and may have the same port, so one fault can affect both."""
         any_port = not (self.port and other.port) and not (self.only_port or other.only_port)
         return self.protocol == other.protocol and (any_port or self.port == other.port)
 
@@ -62,7 +62,7 @@ class Destination:
 
 @dataclass(frozen=True)
 class Location:
-    """The places of a subject, in the order of its text. Only a path has `targets`: the places at its far end.
+    """The regions, nodes and pods that a finding is about. For a path, `targets` are those at its far end.
 
     `is_link` means that the places are the two ends of a path without a direction. No `traffic` means any, as do no
     `destinations`.
@@ -90,7 +90,7 @@ class Subject(str):
     location: Location
 
     def __new__(cls, text: str, *about: object) -> Self:
-        """Collect the places of `about`; values other than subjects and the parts of a location have none."""
+        """Create a subject with this text, and with the places, traffic, destinations and outage found in `about`."""
         subject = str.__new__(cls, text)
         places: list[Place] = []
         targets: list[Place] = []
@@ -184,5 +184,5 @@ def extend_location(subject: str, *about: object) -> Subject:
 
 
 def locate(subject: object) -> Location:
-    """Return the location of a subject. Plain text has no places, and so can concern any."""
+    """Return the location of a finding's subject. That of plain text is empty, which means any place."""
     return subject.location if isinstance(subject, Subject) else _ANYWHERE

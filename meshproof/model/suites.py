@@ -65,7 +65,7 @@ def import_suite_module(path: Path) -> ModuleType:
 
 
 def may_name(path: Path, requirement: str) -> bool:
-    """Return whether a file of a suite may have a check of this requirement or area. An added one may compute ids."""
+    """Return whether a suite's file may check this requirement or area: it has that text, or is not built in."""
     return not is_built_in(path.parent) or requirement in _read_built_in(path)
 
 
@@ -75,7 +75,7 @@ def _read_built_in(path: Path) -> str:
 
 
 def suite_modules(pattern: str, requirement: str = "") -> Iterator[ModuleType]:
-    """Import the files of all suites that match a glob pattern, and may name the requirement. Raises SuiteError."""
+    """Import and yield the suites' files that match a glob and may check the requirement. Raises SuiteError."""
     yield from map(import_suite_module, _built_in_files(pattern, requirement))
     for folder in added_suites():
         yield from map(import_suite_module, sorted(folder.glob(pattern)))

@@ -73,7 +73,7 @@ class UnreachableCluster:
 
 
 def unreachable_verdict(clusters: Sequence[UnreachableCluster]) -> Verdict:
-    """Return a verdict that has one decided finding for each of the clusters."""
+    """Return the verdict on unreachable clusters: a violation for each lost region, and a gap for each other."""
     return conclude(
         expected="every cluster responds",
         examined=0,
@@ -83,12 +83,12 @@ def unreachable_verdict(clusters: Sequence[UnreachableCluster]) -> Verdict:
 
 
 def lost_regions(clusters: Iterable[UnreachableCluster]) -> frozenset[str]:
-    """Return the names of the regions that are `lost`."""
+    """Return the names of the regions that are known to be down or cut off, not only their API servers."""
     return frozenset(cluster.region for cluster in clusters if cluster.lost)
 
 
 def attribute_findings(verdict: Verdict, clusters: Iterable[UnreachableCluster]) -> Verdict:
-    """Return the verdict with the findings that depend on unreachable clusters attributed to them."""
+    """Return the verdict with each finding about an unreachable region marked as a symptom or as unobserved."""
     for cluster in clusters:
         if cluster.lost and verdict.violations:
             verdict = _with_attributed_violations(verdict, cluster)

@@ -89,7 +89,7 @@ def _parse_address(value: Any) -> IPv4Address:
 
 
 def parse_duration(value: Any) -> timedelta:
-    """Parse the environment file's notation, such as 1m30s. Raises InvalidValueError."""
+    """Parse a duration in the environment file's notation, such as 1m30s. Raises InvalidValueError."""
     if isinstance(value, int | float) and not isinstance(value, bool):
         raise InvalidValueError("has no unit", f"a number with ms, s, m, h or d, like {value}s")
     if not isinstance(value, str) or not re.fullmatch(_DURATION, value):
@@ -285,7 +285,7 @@ def _parse_ratio(value: Any) -> float:
 
 
 def at_least(count: int, what: str) -> Notation:
-    """Require a minimum length. Runs after item validation, so an invalid item is not also reported as missing."""
+    """Annotate a list with a minimum length of `count`. `what` names its items in the error message."""
 
     def check(value: tuple[Any, ...]) -> tuple[Any, ...]:
         if len(value) < count:

@@ -364,7 +364,7 @@ class Findings:
 
 
 def not_applicable(expected: str, reason: str) -> Verdict:
-    """Return the verdict for a component that the design lacks. This must follow from the plan, never from facts."""
+    """Return a not-applicable verdict, for a component that the plan lacks. Never derive one from facts."""
     return Verdict(Outcome.NOT_APPLICABLE, expected, reason)
 
 
@@ -391,7 +391,7 @@ def worst_outcome(outcomes: Iterable[Outcome]) -> Outcome:
 
 
 def met_controls(controls: Iterable[str], outcomes: Mapping[str, Outcome]) -> list[str]:
-    """Return the applicable ids among `controls` if all are met; otherwise none. An untested one proves nothing."""
+    """Return the requirement ids in `controls` that apply, provided that all of those are met; otherwise []."""
     applicable = [control for control in controls if outcomes.get(control) is not Outcome.NOT_APPLICABLE]
     return applicable if all(outcomes.get(control) is Outcome.MET for control in applicable) else []
 

@@ -25,7 +25,7 @@ _TO_CHECK = {
 
 @dataclass(frozen=True)
 class Advisor:
-    """The facts that can narrow the advice of a check, which has only its own.
+    """Chooses the advice for a root cause, using the plan and the database's state at the end of the run.
 
     Attributes:
         database: its state at the end of the run; None if the run has not looked at it.
@@ -41,7 +41,7 @@ class Advisor:
         return list(dict.fromkeys(advice)) or [requirement.advice_for(None)]
 
     def impact(self, kind: FixKind) -> str:
-        """Say what a fix interrupts and, if that can be a member, whether the database tolerates it now."""
+        """Say what a kind of fix interrupts and, if that can be a database member, whether that is safe now."""
         if not (kind.interrupts_members and self.plan.database):
             return kind.impact
         if self.database is None or self.database.state.database is None:
@@ -75,7 +75,7 @@ class Advisor:
         return f"{now}Check the node's machine and network, then its kubelet and container runtime." if pods else ""
 
     def _check_hop(self, cause: RootCause, requirement: Requirement) -> NextCheck | None:
-        """Return what to check at the one place that loses all traced flows; None if the findings say more."""
+        """Return what to check at the one hop that loses all traced flows; None without one, or if a layer is known."""
         if not requirement.end_to_end or any(located.finding.layer for located in cause.findings):
             return None
         places = {place for traced in cause.losses for place in places_of(traced.flow, traced.loss)}
@@ -95,5 +95,5 @@ class Advisor:
 
 
 def fixes_of(advice: Sequence[Advice]) -> list[Fix]:
-    """Return the fixes among a cause's advice; none unless the first, which the screen shows, is one."""
+    """Return the fixes among a root cause's advice; [] if its first piece of advice is not a fix."""
     return [step for step in advice if isinstance(step, Fix)] if isinstance(advice[0], Fix) else []

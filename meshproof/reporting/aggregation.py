@@ -91,7 +91,7 @@ class CheckResult:
 
     @classmethod
     def of(cls, nodeid: str, requirement: str, verdict: Verdict) -> Self:
-        """Return the result of a call that ended with this decided verdict."""
+        """Build the result of a check's pytest call phase from its verdict."""
         subjects = [finding.subject for finding in verdict.findings]
         return cls(
             nodeid=nodeid,
@@ -119,7 +119,7 @@ class CheckResult:
         )
 
     def decisions_in(self, requirement: Requirement) -> tuple[Decision, ...]:
-        """Return the decisions of the check's findings, or else the decision of its verdict."""
+        """Return the gate's decisions on the check's findings or, if it has none, the decision on its verdict."""
         return self.decisions or decide_outcome(self.verdict, requirement)
 
     @property
@@ -130,12 +130,12 @@ class CheckResult:
 
     @property
     def rank(self) -> tuple[bool, bool]:
-        """A sort key among checks of one verdict: first those that fail the gate, and that say what is down."""
+        """A sort key among checks of one verdict: non-advisory ones first, then those that find something down."""
         return self.advisory, not any(violation.finding.layer is Layer.AVAILABILITY for violation in self.violations)
 
     @property
     def steps_to_enable(self) -> int:
-        """The number of the check's prerequisites. A reason that lists none stands for one."""
+        """The number of prerequisites that the user must grant before the check can run; at least 1."""
         return max(1, len(self.prerequisites))
 
     @property
@@ -187,7 +187,7 @@ class RequirementResult:
 
     @property
     def expected(self) -> str:
-        """The required state that corresponds to `reason`; the title if no check stated one."""
+        """The required state, as the deciding checks word it; the requirement's title if none does."""
         checks = sorted(self.checks, key=lambda check: check.rank)
         stated = [check.expected for check in checks if check.verdict is self.verdict]
         relevant = stated if self.verdict is Outcome.MET else stated[:1]
@@ -195,11 +195,11 @@ class RequirementResult:
 
     @property
     def prerequisites(self) -> tuple[str, ...]:
-        """The prerequisites that `reason` names, in the order in which to grant them."""
+        """What the user must grant before the requirement can be tested, in order; empty if nothing is named."""
         return next((check.prerequisites for check in self.checks if check.reason == self.reason), ())
 
     def enabling_step(self, file: str) -> str:
-        """Return the step that lets a run with this file test the requirement; "" if it was tested, or unknown."""
+        """Return what to do so that an untested requirement is tested, naming the environment `file`; or ""."""
         if self.verdict is not Outcome.NOT_TESTED:
             return ""
         remedies = (check.remedy for check in self.checks if check.reason == self.reason)
@@ -215,13 +215,13 @@ class RequirementResult:
 
     @property
     def withheld(self) -> bool:
-        """Whether the requirement was not tested to spare a degraded database."""
+        """Whether the requirement was left untested to avoid harming a degraded database."""
         reasons = (check.gap_reason for check in self.checks)
         return self.verdict is Outcome.NOT_TESTED and GapReason.WITHHELD in reasons
 
     @property
     def bug(self) -> bool:
-        """Whether the requirement is inconclusive because of a bug."""
+        """Whether the requirement is inconclusive because of a bug in meshproof."""
         if self.verdict is not Outcome.INCONCLUSIVE:
             return False
         return any(check.gap_reason is GapReason.BUG for check in self.checks)
@@ -278,7 +278,7 @@ class RunResults:
         return tuple(check for row in self.rows for check in row.checks)
 
     def with_outcome(self, verdict: Outcome) -> tuple[RequirementResult, ...]:
-        """Return the results with this outcome."""
+        """Return the results of the requirements that have this verdict."""
         return tuple(row for row in self.rows if row.verdict is verdict)
 
     def row(self, requirement: str) -> RequirementResult:
@@ -361,7 +361,7 @@ def _results_by_requirement(
 
 
 def _is_needed(check: SelectedCheck, catalogue: Catalogue, fleet: Fleet | None) -> bool:
-    """Return whether a requirement cannot be met without this check."""
+    """Return whether a check applies to the environment and its requirement cannot be met without it."""
     if check.requirement is None or check.supplementary:
         return False
     return not _inapplicable(catalogue.get(check.requirement), fleet, check.needs)
@@ -456,7 +456,7 @@ def _divide_violations(
 
 
 def _violations(row: RequirementResult) -> Sequence[LocatedFinding]:
-    """Return the findings of a violated requirement. If its check gave none, its verdict stands for one."""
+    """Return a violated requirement's findings, or else findings built from its expected and observed state."""
     check = row.deciding_check
     if check is None:
         return [LocatedFinding(Finding("", row.expected, row.reason), Location())]
@@ -490,7 +490,7 @@ def _with_causes(row: RequirementResult, violated: Sequence[Violation], topology
 
 
 def _possible_causes(row: RequirementResult, violated: Sequence[Violation]) -> Sequence[Violation]:
-    """Return the violations that may explain a result: for a failed request only what is down; for a bug, none."""
+    """Return the violations that may explain a requirement's result; after a failed request, those of downtime."""
     if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE):
         return ()
     check = row.deciding_check

@@ -40,7 +40,7 @@ _DECIDED = (Outcome.MET, Outcome.VIOLATED, Outcome.WAIVED)
 
 @dataclass(frozen=True)
 class Measured:
-    """The numbers in the answers. Each is 0 if the run did not gather its facts.
+    """The measured values that a report's answers quote. Each is 0 or empty if its facts were not gathered.
 
     Attributes:
         nodes: those of all clusters, including any that the run excluded.
@@ -60,7 +60,7 @@ class Measured:
 
     @classmethod
     def of(cls, inventory: Inventory, matrix: ReachabilityMatrix, mtu: Mtu, enforcement: Enforcement) -> Self:
-        """Return the numbers in the facts of a run."""
+        """Extract the node counts, packet size and probe coverage from the facts of a run."""
         probes = matrix.select(ProbeScope.BETWEEN_CLUSTERS, ProbeProtocol.TCP)
         senders = [matrix.endpoints[index] for index in set(probes.source)]
         pod_paths = [path for path in mtu.paths if not path.source.on_host]
@@ -99,7 +99,7 @@ def answer_questions(
     file: str = FILE,
     whole_run: str = f"meshproof run {FILE}",
 ) -> tuple[AnswerEntry, ...]:
-    """Return the answer to each question of `results`, in catalogue order.
+    """Answer each of the catalogue's questions with yes, no, partly or not tested, from a run's verdicts.
 
     Args:
         results: the verdicts and the questions.
@@ -122,7 +122,7 @@ def answer_questions(
 
 
 def _is_incident(results: RunResults, database: PresentState, *, after_outages: bool, has_failed: bool) -> bool:
-    """Return whether to answer with the database's present state, as something is down or degraded.
+    """Return whether something is down or degraded, so that the answers must use the database's present state.
 
     After outages, their results are the answer, unless the run fails and leaves the database degraded.
     """
@@ -145,7 +145,7 @@ def _down_places(rows: Sequence[RequirementResult]) -> list[Place]:
 
 @dataclass(frozen=True)
 class _Run:
-    """What all answers share. `evidence` is by question. `database` is set only during an incident."""
+    """The data of a run that all answers need. `evidence` is by question; `database` is set only in an incident."""
 
     results: RunResults
     plan: Plan
@@ -161,7 +161,7 @@ class _Run:
 
 @dataclass(frozen=True)
 class _Basis:
-    """The results that bear on a question, by their effect on the answer.
+    """The requirement results that decide one question of the report, grouped by their effect on the answer.
 
     `violated` omits the advisories. `failed` has the essential ones that fail the gate but leave the sentence true.
     `holds_except` has, by id, the places apart from which an undecided requirement was verified.
@@ -219,19 +219,19 @@ class _Basis:
 
     @property
     def stated(self) -> RequirementResult | None:
-        """The result that gives the answer its sentence."""
+        """The requirement result from which the answer's sentence is made; None if there is none."""
         verified = (row for row in self.essential if row in self.met or row.requirement.id in self.holds_except)
         with_advisory = (row for row in self.essential if self.answer is Answer.PARTLY and row not in self.undecided)
         return next(iter((*self.refuting, *self.waived, *verified, *self.failed, *with_advisory)), None)
 
     @property
     def worst_undecided(self) -> RequirementResult | None:
-        """The undecided result with the worst verdict and the most prerequisites, which tend to include the rest."""
+        """The undecided requirement with the worst verdict, and then the most prerequisites; None if there is none."""
         return max(self.undecided, key=lambda row: (row.verdict.rank, _prerequisites(row)), default=None)
 
 
 def _unverified_places(row: RequirementResult, results: RunResults) -> list[Place]:
-    """Return the places that hold all gaps of a requirement; none unless the rest was examined without violation."""
+    """Return the regions, nodes or pods that account for all gaps of an otherwise met requirement; else []."""
     if row.verdict is not Outcome.INCONCLUSIVE or row.partial:
         return []
     decided = (Outcome.MET, Outcome.NOT_APPLICABLE)
@@ -260,7 +260,7 @@ def _can_refute(finding: Finding, question: Question) -> bool:
 
 
 def _is_relevant(row: RequirementResult, question: Question) -> bool:
-    """Return whether a finding of the requirement would make the answer "no", if it failed the gate."""
+    """Return whether a requirement has no findings, or one that can make the answer to `question` "no"."""
     findings = [located.finding for located in row.violations]
     findings = findings or [finding for check in row.checks for finding in check.findings]
     return not findings or any(_can_refute(finding, question) for finding in findings)
@@ -294,7 +294,7 @@ def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
 
 
 def _answer_in_incident(basis: _Basis, database: PresentState, sentence: str) -> tuple[Answer, str]:
-    """Say what one more loss would do now. That the replicas are well placed does not show that."""
+    """Return the answer and sentence about survival during an incident: what one more loss would do now."""
     state = database.state
     if state.quorum.holds is False:
         return Answer.NO, "; ".join(filter(None, (database.headline, database.next_loss)))
@@ -308,7 +308,7 @@ def _answer_in_incident(basis: _Basis, database: PresentState, sentence: str) ->
 
 
 def _with_limits(sentence: str, basis: _Basis, run: _Run) -> str:
-    """Put before a sentence what limits its claim. The screen of a failed run shows no notes."""
+    """Prefix an answer's sentence with its caveats, such as "Waived:", since a failed run's screen has no notes."""
     if basis.stated in basis.waived:
         return f"Waived: {_lower_first(sentence)}"
     if basis.stated is None or basis.stated not in basis.met:
@@ -326,7 +326,7 @@ def _with_limits(sentence: str, basis: _Basis, run: _Run) -> str:
 
 
 def _reason_for_doubt(basis: _Basis, *, is_prediction: bool) -> str:
-    """Return the words that precede a true sentence, if not everything about its question is in order."""
+    """Return a prefix for an answer's sentence, such as "Despite a fault,"; "" if nothing failed or is undecided."""
     if basis.failed or basis.violated:
         return "Despite a fault,"
     row = basis.worst_undecided
@@ -370,14 +370,14 @@ def _sentence(basis: _Basis, run: _Run) -> str:
 
 
 def _gap_sentence(basis: _Basis) -> str:
-    """Say where the facts are missing. If none were sought, the note says what the run would need."""
+    """Return an answer's sentence that says where facts are missing, such as "No result in us-east-1"; or ""."""
     checks = (check for row in basis.undecided for check in row.checks if check.verdict is Outcome.INCONCLUSIVE)
     gaps = [location for check in checks for location in check.locations]
     return f"No result {describe_locations(gaps)}".rstrip() if gaps else ""
 
 
 def _absence_sentence(basis: _Basis, plan: Plan) -> str:
-    """Return the sentence for a file without `policy`; `init` writes one if any policy selects the database."""
+    """Return the answer's sentence about open ports if the plan has a database but no `policy`; otherwise ""."""
     is_absent = basis.question.name == "ports" and plan.database and plan.policy is None
     return "The network policy is absent from the file, so any port may be open" if is_absent else ""
 
@@ -411,7 +411,7 @@ def _sentence_for_the_rest(template: str, places: Sequence[Place], run: _Run) ->
 
 
 def _sentence_fields(run: _Run, regions: int) -> dict[str, str]:
-    """Return the values of the fields in the catalogue's sentences, which are about this number of regions."""
+    """Return the values for the placeholders in the catalogue's answer sentences, for this number of regions."""
     met = {row.requirement.id for row in run.results.with_outcome(Outcome.MET)}
     size = run.measured.packet_size
     return {
@@ -505,7 +505,7 @@ def _why_undecided(basis: _Basis) -> str:
 
 
 def _survival_scope(plan: Plan, outages: Sequence[OutageEntry]) -> Iterator[str]:
-    """Name every region that was lost on its own, and all data that need not survive."""
+    """Yield the notes of the survival answer: which regions were lost singly, and which databases are exempt."""
     losses = [outage.lost for outage in outages if outage.mode in REGION_LOSS_MODES]
     lost = sorted({regions[0] for regions in losses if len(regions) == 1})
     if lost:
@@ -525,7 +525,7 @@ def _stand_in_note(question: Question, stand_ins: Collection[str]) -> str:
 def _describe_evidence(
     results: RunResults, plan: Plan, access: Collection[Capability], measured: Measured
 ) -> dict[str, str]:
-    """Say by question where the evidence is from, and what a reader might wrongly take to be part of it."""
+    """Return, by question, a note on where the answer's evidence comes from and on what was not examined."""
     decided = {row.requirement.id for row in results.rows if row.verdict in _DECIDED}
     enters_pods = Capability.WORKLOAD_PROBES in access
     senders = "the database's pods" if enters_pods else "test pods"
@@ -569,7 +569,7 @@ def _pod_evidence(plan: Plan, *, from_database: bool) -> str:
 
 
 def _next_step(basis: _Basis, run: _Run) -> str:
-    """Return what would make an answer a yes; "" while a violation fails the run, since its cause has the advice."""
+    """Return the user's next step towards the answer "yes"; "" if there is none, or a violation fails the run."""
     if basis.failed or any(Status.FAILS in row.statuses for row in run.results.rows):
         return ""
     if undecided := basis.worst_undecided:
@@ -580,7 +580,7 @@ def _next_step(basis: _Basis, run: _Run) -> str:
 
 
 def _decide(row: RequirementResult, run: _Run) -> str:
-    """Return the step that lets a run decide a requirement."""
+    """Return what the user must do to get a verdict for an undecided requirement, such as a command to run."""
     if row.verdict is Outcome.NOT_TESTED:
         return row.enabling_step(run.file) or row.reason
     if row.verdict is Outcome.NOT_COVERED:

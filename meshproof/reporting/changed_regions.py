@@ -43,7 +43,7 @@ def mesh_extent(plan: Plan, facts: FactReader, unreachable: Sequence[Unreachable
 def with_changed_regions(
     results: Sequence[CheckResult], plan: Plan, facts: FactReader, unreachable: Sequence[UnreachableCluster]
 ) -> Sequence[CheckResult]:
-    """Return the results with the change as a finding, and its symptoms attributed to it. No verdict changes."""
+    """Return the check results with an added or removed region as the cause of its symptoms. Verdicts stay."""
     if not any(result.violations for result in results):
         return results
     extent = mesh_extent(plan, facts, unreachable)
@@ -90,7 +90,7 @@ def _with_removed(results: Sequence[CheckResult], removed: RemovedRegion) -> Seq
 def _attributed(
     results: Sequence[CheckResult], change: Finding, follows: Callable[[LocatedFinding], bool]
 ) -> Sequence[CheckResult]:
-    """Put `change` in place of the symptoms in one result, and make those in the others follow from it.
+    """Replace the findings that `follows` selects by `change` in one check result; mark them as symptoms elsewhere.
 
     The change fails the gate only if a symptom does. Otherwise it is an advisory like them.
     """
@@ -128,7 +128,7 @@ def _replace_symptoms(result: CheckResult, symptoms: Collection[Finding], change
 
 
 def _mark_symptoms(result: CheckResult, symptoms: Collection[Finding], change: Finding, cause: str) -> CheckResult:
-    """A symptom explains nothing, refutes no answer, and shows no object to be wrong."""
+    """Return a check result whose `symptoms` follow from the requirement `cause`, with the advice of `change`."""
 
     def mark(finding: Finding) -> Finding:
         if finding not in symptoms:

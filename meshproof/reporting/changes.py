@@ -10,13 +10,13 @@ from meshproof.storage.run_folder import Run
 
 
 def describe_changes(run: Run) -> list[str]:
-    """Return one line per change: those of the network first, and those of workloads last."""
+    """Return one line per change in the clusters during a run: network changes first, workload changes last."""
     changes = sorted(ChangeLog(run).read().changes, key=lambda change: change.dependency)
     return [f"{change} at {change.start:%H:%M:%S}" for change in changes]
 
 
 def with_repetitions(results: Iterable[CheckResult], run: Run) -> list[CheckResult]:
-    """Add a remark on each discarded result that differs from the last, and cite superseded facts by their copy."""
+    """Return the check results with remarks on repeated observations, and evidence paths of superseded facts."""
     log = ChangeLog(run)
     history = log.read()
     if not history.discarded:

@@ -130,7 +130,7 @@ class Report:
 
     @property
     def coverage(self) -> str:
-        """The counts of the headline, after the reason for a stop."""
+        """The text that counts the requirements by result, preceded by the reason if the run was stopped."""
         if self.problem and not self.fleet:  # without the plan, it is unknown which requirements apply
             return "no requirement was checked"
         parts = [f"stopped because {self.stopped}"] if self.stopped else []
@@ -140,7 +140,7 @@ class Report:
         return "; ".join(parts)
 
     def confirm(self, row: RequirementResult, findings: Sequence[LocatedFinding] = ()) -> str:
-        """Return the command that confirms a violation, or these of its findings; "" if there is none."""
+        """Return a read-only shell command that shows a requirement's violation, or these findings of it; or ""."""
         check = row.deciding_check
         if not (self.fleet and check and row.verdict is Outcome.VIOLATED):
             return ""
@@ -150,7 +150,7 @@ class Report:
         return confirm_command(row.requirement.confirm, location, self.fleet, self.inventory)
 
     def inspect(self, row: RequirementResult) -> str:
-        """Return the command that lists the pods where an inconclusive requirement lacks facts; "" without a place."""
+        """Return a kubectl command that lists the pods where an inconclusive requirement lacks facts; or ""."""
         check = row.deciding_check
         if not (self.fleet and check and row.verdict is Outcome.INCONCLUSIVE):
             return ""
@@ -160,7 +160,7 @@ class Report:
 
     @cached_property
     def probe_bytes(self) -> int:
-        """The traffic that counts towards the cap: see docs/reference/areas/gray-failures.md."""
+        """The bytes that the transfers and the loss, latency and payload probes have sent in this run."""
         return (
             self.family("performance", PathPerformance(())).sent_bytes
             + self.family("loss", PacketLoss()).sent_bytes
@@ -401,7 +401,7 @@ def _row_advice(row: RequirementResult) -> str:
 
 
 def _distinct_causes(report: Report) -> list[dict[str, Any]]:
-    """Return the root causes. Two with the same fix are one: its script would fail when it is run again."""
+    """Return the root causes for compliance.json. Those with the same fix are merged, so that it is applied once."""
     causes: list[dict[str, Any]] = []
     for cause in report.gate.causes:
         data = _cause_data(cause, report)
@@ -448,7 +448,7 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
 
 
 def _describe_others(findings: Sequence[Finding]) -> list[str]:
-    """Name each finding but the first: by its subject or, if that is the same, by what was observed."""
+    """Return a short text for each finding but the first: "at SUBJECT" or, for the same subject, what it observed."""
     first, *others = findings
     others.sort(key=lambda finding: finding.subject != first.subject)  # after "at X", a text would seem to be about X
     texts = (finding.observed if finding.subject == first.subject else f"at {finding.subject}" for finding in others)

@@ -24,7 +24,7 @@ _END = "EOF"
 
 
 def confirm_command(templates: Sequence[str], location: Location, fleet: Fleet, inventory: Inventory) -> str:
-    """Return the first template whose placeholders are all known, filled in and shell-quoted; "" if there is none.
+    """Return the shell commands that confirm a violation at `location`, from the first usable template; or "".
 
     There is one line for each cluster of `location`, or for every cluster if it names none. Of a path, only the source
     counts, because it holds the routes and the sessions. A cluster that does not respond gets none.
@@ -46,7 +46,7 @@ def confirm_command(templates: Sequence[str], location: Location, fleet: Fleet, 
 
 
 def show_setting_command(setting: Setting, fleet: Fleet, inventory: Inventory) -> str:
-    """Return the shell command that prints the object of a setting."""
+    """Return the kubectl command that prints the Kubernetes object which holds a setting, as YAML."""
     kubectl = _kubectl(fleet, inventory, setting.region)
     if setting.namespace:
         kubectl += ["-n", setting.namespace]
@@ -56,14 +56,14 @@ def show_setting_command(setting: Setting, fleet: Fleet, inventory: Inventory) -
 
 
 def format_command(command: Kubectl, fleet: Fleet, inventory: Inventory) -> str:
-    """Return a command for a POSIX shell. A manifest is a here-document without expansion."""
+    """Format a kubectl command for a POSIX shell. Its stdin becomes a here-document without expansion."""
     scope = ["-n", command.namespace] if command.namespace else []
     line = shlex.join([*_kubectl(fleet, inventory, command.region), *scope, *command.arguments])
     return f"{line} <<'{_END}'\n{command.stdin}{_END}" if command.stdin else line
 
 
 def fix_script(commands: Iterable[Command], fleet: Fleet, inventory: Inventory) -> str:
-    """Return a subshell that performs the distinct commands, and stops at its first failure.
+    """Return a shell script that runs the distinct commands of a fix in a subshell, and stops at a failure.
 
     It first tests every precondition, and that each cluster is the one that the run verified. The script is "" without
     commands, or if it cannot be sure of reaching those clusters.
@@ -98,7 +98,7 @@ def regions_of(command: Command) -> list[str]:
 
 
 def _test_output(command: str, expected: str, error: str) -> list[str]:
-    """Return lines that also stop the script if the command fails, which a substitution in `test` would not."""
+    """Return shell lines that stop the script if `command` fails or, with `error`, does not print `expected`."""
     return [
         f"found=$({command})",
         f'test "$found" = {shlex.quote(expected)} || {{ echo {shlex.quote(error)} >&2; exit 1; }}',
@@ -143,7 +143,7 @@ def _upgrade_lines(upgrade: CiliumUpgrade, fleet: Fleet, inventory: Inventory) -
 
 
 def _can_connect(connect: MeshConnect, fleet: Fleet, inventory: Inventory) -> bool:
-    """Return whether one kubeconfig has both clusters. In merged files, names such as "default" can collide."""
+    """Return whether `cilium clustermesh connect` can reach both clusters: in a lab, or by one kubeconfig."""
     kubeconfigs = {cluster.kubeconfig for cluster in fleet.clusters}
     has_contexts = all(fleet.cluster(region).context for region in regions_of(connect))
     return bool(_lab_name(inventory)) or (len(kubeconfigs) == 1 and has_contexts)
@@ -220,7 +220,7 @@ def _client(program: str, fleet: Fleet, inventory: Inventory, region: str) -> li
 def _placeholders(
     fleet: Fleet, inventory: Inventory, region: str, node: Node | None, peer: Node | None
 ) -> Iterator[tuple[str, list[str]]]:
-    """Yield the name and the words of each placeholder whose value is known."""
+    """Yield (name, shell words) for each placeholder of the confirm commands whose value is known in a region."""
     plan = fleet.plan
     kubectl = _kubectl(fleet, inventory, region)
     yield "kubectl", kubectl

@@ -24,7 +24,7 @@ TOLERATED = "the replicas tolerate one more loss"
 
 @dataclass(frozen=True)
 class PresentState:
-    """The database at the end of a run. `next_loss`, `canaries` and `time` are clauses, or "".
+    """The database's state at the end of a run, in words. `next_loss`, `canaries` and `time` are clauses, or "".
 
     Attributes:
         state: the assessment of the last reading.
@@ -66,7 +66,7 @@ class PresentState:
 
     @property
     def next_loss(self) -> str:
-        """The effect of one more loss, and what else stands in its way."""
+        """A clause that says whether the database tolerates one more loss, and if not, why; "" if it does not apply."""
         state = self.state
         if state.is_stopped or not (state.database or self.failure):
             return ""
@@ -83,7 +83,7 @@ class PresentState:
 
     @property
     def canaries(self) -> str:
-        """The regions in which the canaries answer or fail."""
+        """A clause that names the regions in which the canary queries answer or fail; "" without canaries."""
         plan, database = self.state.plan, self.state.database
         if database is None or not database_of(plan).canaries:
             return ""
@@ -119,7 +119,7 @@ class PresentState:
 
     @property
     def _obstacle(self) -> str:
-        """Why a loss that would keep all quorums is not safe either; "" if there is no such loss to mention."""
+        """A clause on why even a loss that keeps all quorums is unsafe now; "" if there is no such reason."""
         state = self.state
         refusal = "" if _with_liveness(state, Liveness.DEAD) else self.refusal()  # a dead member is reason enough
         critical = {loss.member for loss in state.losses if has_system_range(loss.units)}
@@ -207,7 +207,7 @@ def _describe_members(state: DatabaseState) -> str:
 
 
 def _name_members(state: DatabaseState, members: Sequence[Member]) -> str:
-    """Return their names, with "those in REGION" for all of several members of a region."""
+    """List database members by name, with "those in REGION" if all of a region's members are among them."""
     regions = _whole_regions(state, members)
     names = sorted(member.name for member in members if member.region not in regions)
     return format_list([*names, f"those in {format_list(regions)}"] if regions else names)
@@ -219,7 +219,7 @@ def _whole_regions(state: DatabaseState, members: Sequence[Member]) -> list[str]
 
 
 def _describe_partition(state: DatabaseState) -> str:
-    """Name the regions between whose live members a connection is broken. A standby's is part of its own state."""
+    """Return a clause that names the regions between which live members cannot connect; "" if there is none."""
     database = state.database
     if database is None or has_primary(database):
         return ""
@@ -237,7 +237,7 @@ def _describe_partition(state: DatabaseState) -> str:
 
 
 def _describe_losses(state: DatabaseState) -> str:
-    """Name the smallest losses that stop the whole database, and then the others that stop some tables."""
+    """Return a clause on which further losses would stop the whole database, and which would stop some tables."""
     fatal = [loss for loss in state.losses if has_system_range(loss.units)]
     partial = [loss for loss in state.losses if loss not in fatal]
     also = " as well" if _with_liveness(state, Liveness.UNREADY) else ""
@@ -252,7 +252,7 @@ def _describe_losses(state: DatabaseState) -> str:
 
 
 def _name_targets(state: DatabaseState, losses: Iterable[Loss]) -> Iterator[str]:
-    """Yield, for each region, the smallest of these losses in it."""
+    """Yield what is lost in these losses, by region: member names, "any member in REGION", or the region."""
     ready = grouped((member.region, member) for member in _with_liveness(state, Liveness.READY))
     for region, own in sorted(grouped((loss.region, loss) for loss in losses).items()):
         members = [loss.member for loss in own if loss.member]
@@ -270,7 +270,7 @@ def _name_effect(plan: Plan, units: Sequence[Placement]) -> str:
 
 
 def _name_tables(plan: Plan, units: Sequence[Placement]) -> str:
-    """Return a list such as "cache.sessions (exempt) and shop.orders". A hidden table has only its key: /Table/110."""
+    """List the tables that have data in `units`, such as "cache.sessions (exempt) and shop.orders"."""
     tables = {owner: is_declared(plan, unit) for unit in units for owner in unit.owners}
     names = [f"{table} (exempt)" if is_exempt else table for table, is_exempt in sorted(tables.items())]
     return format_list((_OWNER_NAMES.get(name, name) for name in names), limit=MAX_TABLES)

@@ -39,7 +39,7 @@ def compare_runs(before: FinishedRun, after: FinishedRun) -> Drift:
 
 
 def with_drift(run: FinishedRun) -> FinishedRun:
-    """Add the changes since the latest comparable run in the same directory, if there is one."""
+    """Return the run with its changes since the latest comparable run in the same directory, if there is one."""
     if not run.compliance.has_results:
         return run  # it ended before the first check
     skipped: list[str] = []

@@ -28,7 +28,7 @@ WAIVER_LINE = "{status}: {requirement} for objects '{object}', until {expiry}, b
 
 
 def describe_risk(requirement: Requirement) -> str:
-    """Return the harm that an advisory of this requirement risks, and whether it refuses outages."""
+    """Return the text on what an advisory of this requirement risks, and on whether it blocks database outages."""
     if requirement.refuses_outage:
         return f"{requirement.risk} Database outages are refused until you fix or waive it."
     return requirement.risk
@@ -36,14 +36,14 @@ def describe_risk(requirement: Requirement) -> str:
 
 @dataclass(frozen=True)
 class GateEffect:
-    """What a result contributes to the exit code, and why. `reason` can follow "because"; it is "" if all is met."""
+    """What a result contributes to the run's exit code, and why. `reason` is a clause, or "" if all is met."""
 
     exit_code: int = EXIT_MET
     reason: str = ""
 
     @property
     def text(self) -> str:
-        """Such as "fails the gate because the run observed the failure"; "" without a reason."""
+        """The effect as a phrase, such as "fails the gate because the run observed the failure"; or ""."""
         effect = "fails" if self.exit_code else "does not fail"
         return f"{effect} the gate because {self.reason}" if self.reason else ""
 
@@ -74,7 +74,7 @@ def _mark_of(decision: Decision, effect: GateEffect) -> Mark:
 
 
 def _mark_entries(mark: Mark, location: Location) -> list[MarkEntry]:
-    """Reduce a location to regions, so that the entries do not grow with the nodes."""
+    """Return a mark's entries for the regions, or pairs of regions, of a location. Nodes and pods are dropped."""
     sources, targets = ({place.region for place in end} for end in (location.places, location.targets))
     groups = [{region} for region in sources | targets]
     if sources and targets:
@@ -87,7 +87,7 @@ def _mark_entries(mark: Mark, location: Location) -> list[MarkEntry]:
 
 @dataclass(frozen=True)
 class Gate:
-    """The decision about one run.
+    """The decision whether a run passes, from its verdicts, the scope and the waivers.
 
     Attributes:
         level: "must", or "all" to gate on advisories and SHOULD requirements too.
@@ -127,7 +127,7 @@ class Gate:
         return not opt_in
 
     def _is_in_requested_area(self, requirement: Requirement, *, opt_in: bool) -> bool:
-        """Return whether a requested area covers a requirement: not if excluded, or an opt-in outside the scope."""
+        """Return whether `--requirement` names a requirement's area, and the scope does not leave it out."""
         if requirement.area not in self.requested:
             return False
         if requirement.id in self.scope.exclude:
@@ -137,7 +137,7 @@ class Gate:
         return True
 
     def _names_of(self, requirement: Requirement) -> tuple[str, ...]:
-        """Return the entries of the scope that can stand for a requirement, the most specific first."""
+        """Return the names by which `scope` can refer to a requirement: its id, its questions, its area and `ALL`."""
         questions = (question.name for question in self.results.questions if requirement.id in question.essential)
         return (requirement.id, *questions, requirement.area, ALL)
 
@@ -156,7 +156,7 @@ class Gate:
         return GateEffect(EXIT_MET, decision.reason)
 
     def effect_of_check(self, requirement: Requirement, check: CheckResult) -> GateEffect:
-        """Return the effect of a check's worst finding. It depends on no other result."""
+        """Return what a check's worst finding contributes to the exit code, regardless of other checks."""
         if check.is_omitted:
             return GateEffect()
         effects = {
@@ -179,7 +179,7 @@ class Gate:
         return self._effect(decision, in_scope=in_scope)
 
     def effect_of(self, row: RequirementResult) -> GateEffect:
-        """Return the effect of a requirement's worst check, or that of the checks which it lacks."""
+        """Return what a requirement contributes to the exit code: the worst effect of its checks, run or missing."""
         checks = sorted(row.checks, key=lambda check: check is not row.deciding_check)
         effects = [self.effect_of_check(row.requirement, check) for check in checks]
         if row.partial:
@@ -278,7 +278,7 @@ class Gate:
 
     @property
     def exit_code(self) -> int:
-        """EXIT_MET, EXIT_VIOLATED or EXIT_UNDECIDED."""
+        """The run's exit code: 0 if it passes, 1 for a violation or an expired waiver, 11 for a missing verdict."""
         if self.expired:
             return EXIT_VIOLATED
         if any(map(self._is_failure, self.results.rows)):
@@ -305,7 +305,7 @@ class Gate:
 
     @property
     def coverage(self) -> str:
-        """One line: how many requirements fail the gate or, if none does, how many have each verdict; the filters."""
+        """One line that counts the requirements that fail the gate or, if none does, those with each verdict."""
         rows = list(filter(self._is_counted, self.results.rows))
         total = f"{len(rows)} {'selected requirements' if self.filters else 'requirements'}"
         if violated := sum(map(self._is_failure, rows)):

@@ -48,7 +48,7 @@ def covers_environment(names: Iterable[str]) -> bool:
 
 
 def verify_checksums(folder: Path) -> list[str]:
-    """Return the relative paths of the listed files. Raises ReportError if one was modified, removed or added."""
+    """Verify a run folder against SHA256SUMS and return the listed paths. Raises ReportError on any difference."""
     listed = listed_digests(folder)
     try:
         found = _digests(folder, environment=covers_environment(listed))

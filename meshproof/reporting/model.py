@@ -91,7 +91,7 @@ class GateInfo(_Model):
 
     @property
     def warning(self) -> str:
-        """The warning about `unneeded_exclusions`; "" if there are none."""
+        """The warning that `scope.exclude` lists requirements that are all met; "" if it does not."""
         if not self.unneeded_exclusions:
             return ""
         names = format_list(self.unneeded_exclusions)
@@ -198,7 +198,7 @@ class RequirementEntry(_Model):
 
     @property
     def label(self) -> str:
-        """The requirement's verdict as the gate counts it."""
+        """The verdict that reports show. With only advisories, it is "advisory", or "inconclusive" with a gap."""
         return label_verdict(self.verdict, self.marks)
 
     @property
@@ -238,7 +238,7 @@ class AnswerEntry(_Model):
 
     @property
     def text(self) -> str:
-        """The sentence, followed by the notes in parentheses; only the notes if nothing was decided."""
+        """The answer's sentence, followed by its notes in parentheses; only the notes if it has no sentence."""
         notes = "; ".join(self.notes)
         if self.figure and notes:
             return f"{self.figure} ({notes})"
@@ -283,7 +283,7 @@ class RootCauseEntry(_Model):
 
     @property
     def caution(self) -> str:
-        """What to know before a fix is applied; "" for a next check."""
+        """The warning to read before applying the fix: its impact and its limits; "" if there is no fix."""
         if not self.fix:
             return ""
         ownership = "If Helm, an operator or GitOps owns an object, make the change there, or it may be reverted."
@@ -309,7 +309,7 @@ class RootCauseEntry(_Model):
 
     @property
     def is_known(self) -> bool:
-        """Whether the run has read the cause: a setting, the object of a step or a fix, or what is down."""
+        """Whether the cause was observed directly, such as a wrong setting or a down node, and is not a guess."""
         return bool(self.setting or self.fix) or not self.is_inferred or self.layer is Layer.AVAILABILITY
 
 
@@ -436,14 +436,14 @@ class Compliance(_Model):
 
     @property
     def obstacles(self) -> list[Finding]:
-        """The gaps that say what prevents observation of a cluster or a node, and what to check."""
+        """The gaps that explain why a cluster or a node could not be observed, and that have advice."""
         checks = (check for row in self.requirements if row.id == NODES_REQUIREMENT for check in row.tests)
         findings = dict.fromkeys(finding for check in checks for finding in check.findings)
         return [gap for gap in findings if gap.reason and gap.advice]
 
     @property
     def problems(self) -> list[str]:
-        """What a failed run's reports begin with: the root cause, what prevents observation, the database's state."""
+        """The opening lines of a failed run's reports: root cause, obstacles and database state; [] if it passed."""
         if self.passed:
             return []
         causes = [self.root_cause.observed] if self.root_cause and self.has_failing_violation else []
@@ -452,7 +452,7 @@ class Compliance(_Model):
 
     @property
     def unaccounted(self) -> list[RequirementEntry]:
-        """The inconclusive requirements for which no cause, error of the run or obstacle in their regions accounts."""
+        """The inconclusive requirements that no root cause, error of the run or unobservable node explains."""
         rows = [row for row in self.unexplained(Outcome.INCONCLUSIVE) if row.reason != self.run.problem]
         if not self.obstacles:
             return rows
@@ -462,7 +462,7 @@ class Compliance(_Model):
 
     @property
     def cause_label(self) -> str:
-        """The heading of `root_cause`. An advisory is not the cause of a run that failed for another reason."""
+        """The heading for `root_cause` in reports: "Root cause" if a violation fails the gate, else "Advisory"."""
         return "Root cause" if self.has_failing_violation else "Advisory"
 
     @property
@@ -478,7 +478,7 @@ class Compliance(_Model):
         return causes
 
     def traced(self, cause: RootCauseEntry) -> str:
-        """Return where the first flow that a cause can explain was lost; "" if no trace adds to what is known."""
+        """Return the summary of a packet trace that locates a cause's loss; "" if no trace adds information."""
         if cause.is_known:  # which is more exact than a hop
             return ""
         if cause.step and cause.step.shares_identities:  # without the updates, packets are lost at any hop
@@ -498,7 +498,7 @@ class Compliance(_Model):
         return violated + [row for row in undecided if cause.requirement in row.follows_from]
 
     def unexplained(self, verdict: Outcome) -> list[RequirementEntry]:
-        """Return the entries with this verdict, other than the causes and their consequences. Effects come last."""
+        """Return the requirements with this verdict that neither are a root cause nor follow from one."""
         explained = {cause.requirement for cause in self.causes.values()}
         explained.update(row.id for cause in self.causes.values() for row in self.consequences(cause))
         rows = (row for row in self.requirements if row.verdict is verdict and row.id not in explained)
@@ -538,13 +538,13 @@ class Compliance(_Model):
 
 
 def worst_mark(marks: Iterable[Mark]) -> Mark:
-    """Return the first of some marks in the order of `Mark`; neutral if there are none."""
+    """Return the worst mark, in the order failed, undecided, advisory, neutral, ok; "neutral" if there are none."""
     ranked = sorted(marks, key=get_args(Mark).index)
     return ranked[0] if ranked else "neutral"
 
 
 def label_verdict(verdict: Outcome, marks: Iterable[MarkEntry]) -> str:
-    """Return a verdict's value. A violation that does not fail the gate is an advisory, or inconclusive with a gap."""
+    """Return a verdict's label. A violation of advisories alone is "advisory", or "inconclusive" with a gap."""
     label: str = verdict.value
     if verdict is not Outcome.VIOLATED:
         return label
@@ -553,7 +553,7 @@ def label_verdict(verdict: Outcome, marks: Iterable[MarkEntry]) -> str:
 
 
 def label_result(result: str) -> str:
-    """Return the words for a value of `gate.result`. Those of every run that exits with 0 start with PASSED."""
+    """Return the gate's result as reports show it: "PASSED (incomplete)" for INCOMPLETE, and others unchanged."""
     return "PASSED (incomplete)" if result == "INCOMPLETE" else result
 
 
@@ -572,7 +572,7 @@ def format_counts(verdicts: Iterable[Outcome]) -> str:
 
 
 def format_labels(labels: Iterable[str]) -> str:
-    """Format the results of `label_verdict`, advisories last: "2 violated, 1 advisory"."""
+    """Count verdict labels in one line, worst first and advisories last: "2 violated, 1 advisory"."""
     counted = Counter(labels)
     advisories = count_advisories(counted.pop(ADVISORY, 0))
     return ", ".join(filter(None, (format_counts(map(Outcome, counted.elements())), advisories)))
@@ -586,7 +586,7 @@ def count_advisories(count: int) -> str:
 
 
 def schema_text() -> str:
-    """Return the content of `SCHEMA_FILE`."""
+    """Return the JSON schema of compliance.json as text, which is the content of `SCHEMA_FILE`."""
     schema = {"$schema": "https://json-schema.org/draft/2020-12/schema"} | Compliance.model_json_schema()
     return json.dumps(schema, indent=2) + "\n"
 

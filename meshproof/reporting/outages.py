@@ -38,7 +38,7 @@ NO_TIMELINE = (
 
 
 def write_report(plan: Plan, outage: Outage, folder: Path) -> list[Path]:
-    """Write the timeline, operation table and network table unless they exist, and return their paths."""
+    """Write an outage's SVG timeline and its SQL and network CSV files unless they exist; return their paths."""
     folder.mkdir(exist_ok=True)
     figure, table, network = files = _files(outage, folder)
     if not network.exists():
@@ -61,7 +61,7 @@ def _files(outage: Outage, folder: Path) -> list[Path]:
 
 
 def history_as_csv(outage: Outage) -> str:
-    """Return the history as CSV, in order of invocation. Times are seconds since fault injection."""
+    """Return an outage's SQL operations as CSV. Times are seconds since fault injection."""
     origin = outage.at(Milestone.INJECTING) or outage.origin
     rows = []
     for op in (*outage.operations, *outage.finals, *outage.rereads, *outage.canaries):

@@ -40,7 +40,7 @@ def _ends(location: Location) -> tuple[Place, ...]:
 
 
 def _condense(places: Iterable[Place]) -> list[Place]:
-    """Replace several places of one region by that region, and all places if they are many."""
+    """Shorten a list of places: a region replaces several of its nodes or pods, or all if there are many regions."""
     by_region = grouped((place.region, place) for place in dict.fromkeys(places))
     are_few = len(by_region) <= MAX_PLACES
     return [own[0] if are_few and len(own) == 1 else Place(region) for region, own in sorted(by_region.items())]
@@ -67,7 +67,7 @@ def _summarize_paths(paths: Sequence[Location]) -> str:
 
 
 def involves(location: Location, places: Collection[Place]) -> bool:
-    """Return whether one whole end of a location lies within these places."""
+    """Return whether all sources or all targets of a location, or either end of a link, are within `places`."""
 
     def is_within(place: Place) -> bool:
         return place in places or Place(place.region) in places

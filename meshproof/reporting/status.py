@@ -15,7 +15,7 @@ GATE_CASE = "The run completes and passes the gate."
 
 
 def step_status(verdict: Outcome, *, fails_gate: bool) -> Status:
-    """Return the status of a verdict. It is failed or broken if and only if the verdict fails the gate."""
+    """Return a verdict's JUnit and Allure status: failed or broken if it fails the gate, else passed or skipped."""
     if fails_gate:
         return "failed" if verdict is Outcome.VIOLATED else "broken"
     return "passed" if verdict is Outcome.MET else "skipped"
@@ -28,14 +28,14 @@ def describe_finding(finding: Finding) -> str:
 
 
 def requirement_status(compliance: Compliance, row: RequirementEntry) -> Status:
-    """Return the status of a requirement."""
+    """Return a requirement's JUnit and Allure status: passed, failed, broken or skipped."""
     if row.mark == "undecided":  # even if it also has an advisory
         return "broken"
     return step_status(row.verdict, fails_gate=row.id in compliance.gate.blocking)
 
 
 def finding_status(compliance: Compliance, row: RequirementEntry, finding: Finding) -> Status:
-    """Return the status of one finding, which need not be the reason why its check fails."""
+    """Return a finding's Allure status: failed or broken if it fails the gate, and otherwise skipped."""
     if finding.status.is_advisory and compliance.gate.level != "all":
         return "skipped"
     marks = {entry.mark for entry in row.marks}
@@ -101,7 +101,7 @@ def requirement_details(row: RequirementEntry) -> list[tuple[str, str]]:
 
 
 def header_fields(compliance: Compliance) -> dict[str, str]:
-    """Return unescaped values by label, in display order."""
+    """Return the fields of a report's header (run, clusters, gate) as unescaped values by label, in order."""
     run, environment = compliance.run, compliance.environment
     origin = f" (profile {environment.profile}, provider {environment.provider})" if environment.profile else ""
     fields = {

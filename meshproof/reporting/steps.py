@@ -36,7 +36,7 @@ _BY_CNI: dict[Cni, _Steps] = {
 
 
 def confirmed_steps(plan: Plan, missing: SetupStep, met: Collection[str]) -> list[SetupStep]:
-    """Return the steps before a missing one that the met requirements confirm, earliest first."""
+    """Return the mesh set-up steps before `missing` that the `met` requirement ids show to be done, in order."""
     data_path = (SetupStep.POD_ROUTES, SetupStep.POD_FIREWALL) if plan.vpc_routes_pods else (SetupStep.TUNNEL_FIREWALL,)
     steps = _ALL | _BY_CNI.get(plan.cni, {}) | dict.fromkeys(data_path, (_PODS,))
     if plan.cni is Cni.CALICO_BGP and plan.services_routed:

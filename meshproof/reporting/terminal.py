@@ -32,7 +32,7 @@ _ANSWER_LABELS = {answer: answer.label for answer in Answer}
 
 
 class _Priority(IntEnum):
-    """The order in which fields get the free rows. The report has those that get none."""
+    """The order in which the summary's fields get the free terminal rows. The rest are only in the report."""
 
     ALWAYS = 0
     HIGH = 1
@@ -41,7 +41,7 @@ class _Priority(IntEnum):
 
 
 class _Field(NamedTuple):
-    """A label and its items.
+    """A labelled field of the terminal summary, with its items.
 
     Attributes:
         rows: the limit for each item; 0 for commands and paths, which are neither wrapped nor shortened; None for
@@ -58,7 +58,7 @@ class _Field(NamedTuple):
 
 
 def format_summary(compliance: Compliance, report: str, rerun: str, width: int, markup: Markup) -> list[str]:
-    """Return the lines that end a run.
+    """Return the lines of the summary that the terminal shows at the end of a run.
 
     A failed run shows the answers, the result, the database's state, what is broken, what to do and the report. One
     that passed starts with the result and with what it did not test. Optional fields are omitted as far as
@@ -90,7 +90,7 @@ def format_summary(compliance: Compliance, report: str, rerun: str, width: int, 
 
 
 class _Screen(NamedTuple):
-    """What a summary shows apart from its fields."""
+    """The fixed parts of the terminal summary: the result, the answers and the report's path."""
 
     compliance: Compliance
     answers: Sequence[AnswerEntry]
@@ -123,7 +123,7 @@ def _plain(text: str, **_styles: bool) -> str:
 
 
 def _make_room(screen: _Screen, fields: Sequence[_Field]) -> _Screen:
-    """Remove the figure from one "yes" answer with notes after another, until the fields fit on the screen."""
+    """Return the summary with the sentences of "yes" answers removed one by one, until `fields` fit the screen."""
     for answer in sorted(screen.answers, key=lambda entry: entry.question == SURVIVAL):
         if screen.has_room(fields):
             break
@@ -137,7 +137,7 @@ def _make_room(screen: _Screen, fields: Sequence[_Field]) -> _Screen:
 
 
 def _without_notes(answer: AnswerEntry, compliance: Compliance) -> AnswerEntry:
-    """Leave to the report what an answer rests on. An answer without a sentence keeps the reason for that.
+    """Return an answer without its notes, to save rows. One without a sentence keeps them.
 
     The result of outages keeps its scope: the regions that were lost, and the data that was not measured.
     """
@@ -292,7 +292,7 @@ def _empty_selection(compliance: Compliance) -> list[str]:
 
 
 def _gate_note(compliance: Compliance) -> str:
-    """Return what decided the exit code, if neither an error nor the root cause says so."""
+    """Return a line that names the requirements that failed the gate; "" if the summary already shows why."""
     gate, cause = compliance.gate, compliance.root_cause
     if gate.result != "FAILED" or compliance.run.problem:
         return ""
@@ -308,7 +308,7 @@ def _gate_note(compliance: Compliance) -> str:
 
 
 def _causes(compliance: Compliance) -> Iterator[_Field]:
-    """Yield the first cause in full, and then the others in the order in which to fix them."""
+    """Yield the summary's fields for the root causes: the first in full, and the others in short."""
     if not compliance.root_cause:
         return
     (heading, first), *others = compliance.causes.items()
@@ -338,7 +338,7 @@ def _short_name(cause: RootCauseEntry) -> str:
 
 
 def _also(cause: RootCauseEntry, priority: _Priority) -> _Field:
-    """Return the field for the further findings of a cause. Without room for it, they are only counted."""
+    """Return the summary's field for a cause's further findings. Without room for it, they are only counted."""
     hint = f"(and {len(cause.also)} more)" if cause.also else ""
     return _Field("  also", [cause.also_text], None, priority, hint=hint)
 
@@ -381,7 +381,7 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
 
 
 def _advice(cause: RootCauseEntry, priority: _Priority) -> _Field:
-    """Return a fix or a next check. The impact of a script is beside it in the report, unless it concerns members."""
+    """Return the summary's field with a cause's fix or next check."""
     sentences = [cause.remedy]
     if others := cause.changes[1:]:
         sentences.append(f"The report has {pluralize(len(others), 'more change')}.")

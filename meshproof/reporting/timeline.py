@@ -141,7 +141,7 @@ class _Timeline:
                 self.axes.text(at, line + 0.7, f"\N{NBSP}{name}" + (f", {at:.1f} s" if at else ""))
 
     def svg(self) -> str:
-        """Size the figure to its lanes, add the title, legend and remarks, and render it."""
+        """Return the timeline as an SVG document, sized to its lanes, with the title, legend and remarks."""
         remarks = [line for remark in self.outage.remarks for line in wrap(remark, 170)]
         above, below, lanes = 3.5, 4 + len(remarks), self.y + 0.5
         lines = above + lanes + below

@@ -15,7 +15,7 @@ _NODE_ID = "setup::clusters_respond"
 def with_unreachable(
     selected: Sequence[SelectedCheck], results: Sequence[CheckResult], clusters: Sequence[UnreachableCluster]
 ) -> tuple[Sequence[SelectedCheck], Sequence[CheckResult]]:
-    """Add a check and its result, unless the requirement's own check has reported all the clusters."""
+    """Return the checks and results, plus one that reports the unreachable `clusters` unless a check already has."""
     if late := [cluster for cluster in clusters if cluster.during_run]:
         results = [_outdated(result, late) if result.verdict is Outcome.MET else result for result in results]
     verdict = unreachable_verdict(clusters)
@@ -28,7 +28,7 @@ def with_unreachable(
 
 
 def _outdated(met: CheckResult, clusters: Sequence[UnreachableCluster]) -> CheckResult:
-    """Turn a met result inconclusive for the clusters that went away, since it may predate their loss."""
+    """Return a met check result as inconclusive, with a gap for each cluster that became unreachable meanwhile."""
     error = "its cluster became unreachable during the run"
     gaps = [Gap(cluster.region, "the present state", error, reason=GapReason.UNOBSERVED) for cluster in clusters]
     verdict = conclude(expected=met.expected, examined=met.examined, gaps=gaps, remarks=[*met.remarks, met.reason])

@@ -21,7 +21,7 @@ from meshproof.storage.selection import SelectedCheck
 
 
 def write_records(run: Run, fleet: Fleet, records: Sequence[Outage]) -> tuple[EvidenceRecord, ...]:
-    """Write the plan, and each record with its timeline and tables."""
+    """Write the fleet and each record of a watch, with its timeline and tables; return the records' evidence."""
     write_facts(run.fleet, fleet)
     paths = []
     for record in records:

@@ -32,7 +32,7 @@ RECOVERY_TIMEOUT = timedelta(seconds=60)
 
 @dataclass(frozen=True)
 class Disruptor:
-    """The access of one check to the guard.
+    """Injects the one disruption that a check has declared, through the outage guard and with its preconditions.
 
     Attributes:
         declared: the check's `disrupts`.
@@ -48,7 +48,7 @@ class Disruptor:
     restarts: RestartHistory = field(default_factory=RestartHistory)
 
     def wait_for_catch_up(self, report: Callable[[str], None]) -> None:
-        """Wait for the nodes that the run has hit, if the disruption may stop or cut off another.
+        """Wait until database nodes that the run has disrupted have caught up, if this disruption may hit another.
 
         Call it before the check starts its measurements, which would expire meanwhile.
         """

@@ -88,7 +88,7 @@ class DnsOutage:
         poll(holds_everywhere, until=bool, within=within)
 
     def restart(self, region: str, *, only_one: bool = False) -> Condition:
-        """Force-delete one or all CoreDNS pods, and return a condition: the original number is ready again."""
+        """Force-delete one or all CoreDNS pods of a region; return a condition that as many are Ready as before."""
         before = self._servers(region)
         deleted = before[:1] if only_one else before
         steps = partial(plan_pod_deletion, self._clusters.fleet.cluster(region), deleted, grace_seconds=0)
@@ -130,7 +130,7 @@ class DnsOutage:
         return name, old, new
 
     def member(self, region: str) -> tuple[str, IPv4Address | None]:
-        """Return the FQDN and address of the pod that `recreate_member` deletes; no address if a pod is missing."""
+        """Return the FQDN and IP of a region's first database pod; a wildcard name and None if any pod is missing."""
         pods = self._members(region)
         complete = len(pods) >= database_of(self._clusters.fleet.plan).replicas_in(region)
         return self._first_record(region, pods if complete else ())

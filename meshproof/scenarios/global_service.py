@@ -55,7 +55,7 @@ class GlobalServiceScenario:
         return condition
 
     def loses_connections(self, pod: ProbePod) -> Condition:
-        """Return a condition: a connection fails in a batch large enough to hit `pod` if it is still a backend.
+        """Return a condition: some connections to the Service fail, as they do while a dead `pod` is a backend.
 
         A failure counts only if every other backend answers directly; otherwise the condition raises ProbeError.
         """

@@ -31,7 +31,7 @@ RECOVERY_TIMEOUT = timedelta(seconds=60)
 
 @dataclass(frozen=True)
 class RestoreRoutes:
-    """The rollback for one router. `command` is the prefix of its vantage point; `routes` are as for `ip route`."""
+    """The rollback that restores a lab router's peering `routes`. `command` is the prefix that runs `ip` there."""
 
     kind: ClassVar[str] = "peering-routes"
 

@@ -90,7 +90,7 @@ class PodChurn:
         self._remarks: list[str] = []
 
     def take_over(self, previous: "PodChurn") -> None:
-        """Become the owner of the pods that another check has left. Call it before starting any."""
+        """Adopt the temporary pods that another check's `PodChurn` has left. Call it before starting any."""
         self.run, self._numbers, self._started = previous.run, previous._numbers, previous._started
         self._created, previous._created = previous._created, False
 
@@ -159,7 +159,7 @@ class PodChurn:
         return self._started[name]
 
     def reuse_or_start(self, region: str, node: str) -> ProbePod:
-        """Return a ready pod on the node, which is then the region's only one with the label `run`.
+        """Return a ready temporary pod on a node, reused or new, and delete the region's other temporary pods.
 
         Raises:
             ProbeError: as `start` and `stop`.
@@ -350,7 +350,7 @@ class PodChurn:
         return not failure
 
     def _located(self, subject: str) -> str:
-        """Return the subject, placed in all regions if it has no place, so that it concerns more than observers."""
+        """Return a change's subject, with all regions as its location if it has none of its own."""
         return subject if locate(subject).places else Subject(subject, *map(RegionRef, self._clusters.regions))
 
     def holds_anywhere(self, observers: Sequence[ProbePod], condition: Condition, *, if_unknown: bool = False) -> bool:
@@ -367,7 +367,7 @@ class PodChurn:
         return addressing
 
     def wait_for_block(self, cidr: IPv4Network, *, owned: bool, within: timedelta) -> bool:
-        """Wait until an IPAM block gains or loses its node affinity; return False after `within`, as extended."""
+        """Wait until an IPAM block has a node affinity or, without `owned`, has none; return False on timeout."""
         return (
             poll(
                 lambda: any(block.cidr == cidr and block.node for block in self.addressing().blocks),

@@ -51,7 +51,7 @@ def survival_requirements(catalogue: Catalogue) -> frozenset[str]:
 
 
 def health_problem(plan: Plan, database: DatabaseAdapter | None, list_pods: Callable[[], Sequence[DatabasePod]]) -> str:
-    """Return the `DatabaseState.problem` of the database, given a login, and then of its pods. "" means healthy.
+    """Return why the database (if there is a login) or else its pods are unhealthy; "" if both are healthy.
 
     Raises:
         PreconditionError: a reading is malformed.
@@ -67,7 +67,7 @@ def health_problem(plan: Plan, database: DatabaseAdapter | None, list_pods: Call
 
 
 def failing_canary(plan: Plan, database: DatabaseAdapter) -> str:
-    """Run the canaries from each region. Return the first failure, or ""."""
+    """Run the user's canary queries from each region, and describe the first failure; "" if all succeed."""
     for result in run_canaries(plan, database):
         if not result.succeeded:
             return f"in {result.region}, {describe_failure(result)}"
@@ -111,7 +111,7 @@ def require_writable(
 
 
 def read_load(database: DatabaseAdapter) -> Sequence[NodeLoad]:
-    """Return the load of the live nodes. Raises PreconditionError."""
+    """Return the load of each live database node. Raises PreconditionError if it cannot be read."""
     try:
         with reading("the database's load"):
             return database.read_load()

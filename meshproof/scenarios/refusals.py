@@ -23,7 +23,7 @@ from meshproof.storage.safety import Unmet
 
 @dataclass(frozen=True)
 class Prerequisites:
-    """The ids of the requirements that bear on a disruption.
+    """The ids of the requirements whose findings can forbid a disruption.
 
     Attributes:
         related: a violation refuses it, if the run has selected the check.
@@ -42,7 +42,7 @@ class Prerequisites:
         return cls._of_database(catalogue, frozenset(DATABASE_CAN_REJOIN), SURVIVORS_ARE_CONNECTED)
 
     def for_mode(self, plan: Plan, mode: OutageMode) -> Self:
-        """Also require the BGP sessions between the clusters to be known, if such an outage takes away transit."""
+        """Return a copy that also requires verified BGP peering, if this Calico outage removes transit routes."""
         if plan.cni is Cni.CALICO_BGP and mode in TRANSIT_MODES:
             return replace(self, required=self.required | {CLUSTERS_ARE_PEERED})
         return self
@@ -63,7 +63,7 @@ class Prerequisites:
         return cls(catalogue, required.union(survival_requirements(catalogue), evaluated), required, evaluated)
 
     def in_fleet(self, fleet: Fleet, exempt: Collection[str] = ()) -> Self:
-        """Return the prerequisites without `exempt`, and without rejoining if the lab has no database."""
+        """Return a copy that does not require the `exempt` ids, nor, in a lab without a database, rejoining."""
         idle = DATABASE_CAN_REJOIN if fleet.has_idle_database_pods else ()
         return replace(
             self, required=self.required.difference(exempt, idle), evaluated=self.evaluated.difference(exempt)
@@ -74,7 +74,7 @@ class Prerequisites:
         return sorted(filter(self._refuses, findings), key=lambda finding: (-finding.status.rank, finding.requirement))
 
     def refusals(self, findings: Iterable[Unmet]) -> Iterator[str]:
-        """Yield a reason and a way forward for each of the `refusing` findings."""
+        """Yield a message with the reason and a remedy for each finding that forbids the disruption."""
         return (_describe(finding, self.catalogue.get(finding.requirement)) for finding in self.refusing(findings))
 
     def _refuses(self, finding: Unmet) -> bool:

@@ -38,7 +38,7 @@ _PROGRESS_INTERVAL = timedelta(seconds=5)
 
 @dataclass(frozen=True)
 class _OwnRestarts:
-    """What meshproof has restarted.
+    """The database pods that meshproof itself has restarted.
 
     Attributes:
         containers: (pod UID, start time) of the containers that it has caused to start.
@@ -53,7 +53,7 @@ class _OwnRestarts:
     lagging: tuple[str, ...] = ()
 
     def with_successors(self, pods: Sequence[DatabasePod]) -> "_OwnRestarts":
-        """Add the containers that have replaced the stopped ones, given the pods of a healthy database."""
+        """Return a copy that lists the containers which replaced the stopped pods, given all current pods."""
         successors = [pod for pod in pods if self.all_pods or self._is_successor(pod, pods)]
         return _OwnRestarts((*self.containers, *map(_container, successors)), lagging=self.lagging)
 
@@ -68,7 +68,7 @@ class _OwnRestarts:
 
 
 class RestartHistory:
-    """Tells the restarts that a run has caused from those of others.
+    """A record of the database pod restarts that a run has caused, to distinguish them from other restarts.
 
     Args:
         file: shares the history between the processes of a run.
@@ -81,13 +81,13 @@ class RestartHistory:
 
     @classmethod
     def of(cls, fleet: Fleet, run: Run | None = None) -> Self:
-        """Return the history of a run, or of a plan. In a lab or a provisioned environment, all pods may be new."""
+        """Return the restart history of `run`, or one in memory. Unless attached, initial pods count as our own."""
         return cls(run.folder / ".restarts.json" if run else None, own_environment=fleet.provider != "attach")
 
     def require_uptime(
         self, plan: Plan, pods: Sequence[DatabasePod], mode: OutageMode, regions: Sequence[str], at: float | None = None
     ) -> Established:
-        """Verify that nobody else has restarted a pod that must survive shortly before `at` (Unix time), or now.
+        """Verify that only meshproof restarted surviving database pods shortly before `at` (Unix time) or now.
 
         Raises:
             PreconditionError: a pod has run for less than `MIN_UPTIME`, or its start time is unknown.
@@ -109,12 +109,12 @@ class RestartHistory:
         self.record_lag(pod.region for pod in stopped)
 
     def record_lag(self, regions: Iterable[str]) -> None:
-        """Record that nodes of these regions have missed writes."""
+        """Record that the database nodes of these regions have missed writes, and need time to catch up."""
         own = self._load()
         self._store(replace(own, lagging=tuple(sorted({*own.lagging, *regions}))))
 
     def wait_for_catch_up(self, plan: Plan, lost: Collection[str], report: Callable[[str], None]) -> None:
-        """Wait for `CATCH_UP` if the next fault relies on nodes that an earlier one has hit. They must have returned.
+        """Give the replicas that an earlier fault hit time to catch up, if the next fault relies on them.
 
         Args:
             plan: names the engine.

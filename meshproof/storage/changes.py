@@ -17,7 +17,7 @@ from meshproof.storage.serialization import from_json, to_json
 
 @dataclass(frozen=True)
 class History:
-    """The content of changes.json, which exists only if something has changed."""
+    """The cluster changes during a run and their effects on results, as stored in changes.json."""
 
     changes: tuple[ClusterChange, ...] = ()
     discarded: tuple[DiscardedResult, ...] = ()
@@ -27,7 +27,7 @@ class History:
 
 
 class ChangeLog:
-    """The change log of a run. Any thread or process may use it. Methods raise OSError."""
+    """A run's log of changes in the clusters, shared by all its threads and processes. Methods raise OSError."""
 
     def __init__(self, run: Run) -> None:
         self._run = run
@@ -38,7 +38,7 @@ class ChangeLog:
         self._closed = run.facts / ".changes.closed"
 
     def read(self) -> History:
-        """Return the history so far."""
+        """Return the cluster changes and affected results recorded so far; an empty `History` if there are none."""
         return from_json(History, self._history.read_bytes()) if self._history.exists() else History()
 
     def set_changes(self, changes: tuple[ClusterChange, ...]) -> None:
@@ -47,7 +47,7 @@ class ChangeLog:
             write_text(self._history, to_json(replace(self.read(), changes=changes)))
 
     def add_discarded(self, *results: DiscardedResult) -> None:
-        """Record the results that a repetition replaces."""
+        """Record check results that are discarded because the clusters changed and the check is repeated."""
         for result in results:
             log.info("discarded a result of %s, because the clusters changed: %s", result.check, result.observed)
         self._extend("discarded", *results)
@@ -57,12 +57,12 @@ class ChangeLog:
         self._extend("violations", violation)
 
     def final_violation(self, check: str) -> Verdict | None:
-        """Return the violations that were recorded for a check."""
+        """Return the violations that `add_violation` recorded for a check, merged into one verdict; or None."""
         verdicts = [violation.located_verdict() for violation in self.read().violations if violation.check == check]
         return reduce(merge_violations, verdicts) if verdicts else None
 
     def add_unsettled(self, *checks: str) -> None:
-        """Record the checks that have run out of repetitions."""
+        """Record the checks whose last permitted repetition also failed while the clusters were changing."""
         self._extend("unsettled", *checks)
 
     def _extend(self, name: str, *entries: object) -> None:
@@ -72,12 +72,12 @@ class ChangeLog:
             write_text(self._history, to_json(replace(history, **extended)))
 
     def set_wait(self, reason: str) -> None:
-        """Tell the terminal what a repetition waits for; "" once it begins."""
+        """Store what the run waits for before it repeats a check, for the terminal to show; "" clears it."""
         if reason != self.wait():
             write_text(self._wait, reason)
 
     def wait(self) -> str:
-        """Return what a repetition waits for, or ""."""
+        """Return what the run is waiting for before it repeats a check, or "". This does not block."""
         return self._wait.read_text(encoding="utf-8") if self._wait.exists() else ""
 
     def announce_deletion(self, path: str) -> None:
@@ -86,11 +86,11 @@ class ChangeLog:
             file.write(path + "\n")
 
     def is_own_deletion(self, path: str) -> bool:
-        """Return whether the deletion of that object was announced."""
+        """Return whether the run itself has announced that it deletes the object at this API path."""
         return self._deletions.exists() and path in self._deletions.read_text(encoding="utf-8").splitlines()
 
     def close(self) -> None:
-        """End the log, because further changes are the run's own disruptions."""
+        """Mark the change log as closed for all processes. Later changes are the run's own disruptions."""
         self._closed.touch()
 
     @property
@@ -99,7 +99,7 @@ class ChangeLog:
         return self._closed.exists()
 
     def keep_superseded(self, facts: Path) -> None:
-        """Copy a file of facts that is about to be replaced. A verdict may already cite it."""
+        """Copy a facts file to facts/superseded/ before it is replaced, because a verdict may already cite it."""
         copy = self._superseded(describe_file(self._run, facts))
         copy.parent.mkdir(exist_ok=True)
         write_files({copy: facts.read_bytes()})

@@ -58,7 +58,7 @@ class Evidence:
         self.shared(self._folder / name)
 
     def shared(self, path: Path) -> None:
-        """Attach an existing file in the run folder, which several checks may share."""
+        """Add an existing file of the run folder to this check's evidence, without copying it."""
         record = describe_file(self._run, path)
         self.records = [*(earlier for earlier in self.records if earlier.path != record.path), record]
 

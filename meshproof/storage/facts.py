@@ -31,13 +31,13 @@ _parsed: dict[tuple[str, object], tuple[bytes, object]] = {}
 
 
 def facts_file(folder: Path, name: str) -> Path:
-    """Return the path of a family ("routing") or an outage ("outage-two-regions"). A recording compresses all."""
+    """Return the path of the JSON or gzip file of a fact family ("routing") or an outage ("outage-two-regions")."""
     compressed = folder / f"{name}.json.gz"
     return compressed if name.startswith(_COMPRESSED) or compressed.exists() else folder / f"{name}.json"
 
 
 def was_attempted(folder: Path, family: str) -> bool:
-    """Return whether a family was gathered, or its observer has failed."""
+    """Return whether `folder` has the facts of a family, or a record that its observer failed."""
     return facts_file(folder, family).exists() or (folder / f"{family}.failed").exists()
 
 
@@ -52,7 +52,7 @@ def write_facts(path: Path, facts: object) -> None:
 
 
 def read_facts(path: Path, kind: type[F]) -> F:
-    """Read a family or an outage. It is parsed again only if it has changed, so callers share the result.
+    """Parse a facts or outage file as `kind`. The result is cached and shared until the file's content changes.
 
     Raises OSError, or ValueError if the content is invalid.
     """
@@ -78,7 +78,7 @@ def write_outage_state(folder: Path, name: str, state: str) -> None:
 
 
 def clear_outage_state(folder: Path, name: str) -> None:
-    """Remove what `write_outage_state` has written."""
+    """Remove the marker file that holds the state of the running outage `name`, if it exists."""
     (folder / f"{OUTAGE_PREFIX}{name}{GATHERING}").unlink(missing_ok=True)
 
 
@@ -91,18 +91,18 @@ def read_outage_state(folder: Path) -> str:
 
 
 def remove_markers(folder: Path) -> None:
-    """Remove the markers of observers that outlast an interrupted run, so that its folder no longer changes."""
+    """Delete the `.gathering` marker files in `folder`, which the observers of an interrupted run leave behind."""
     for marker in folder.glob(f"*{GATHERING}"):
         marker.unlink(missing_ok=True)
 
 
 def write_failure(path: Path, message: str, error: Exception) -> None:
-    """Write why a family or an outage has no facts, in place of them."""
+    """Write to `path`, as JSON, why the facts of a family or an outage could not be gathered."""
     write_json(path, {"message": message, "gap_reason": gap_reason(error)})
 
 
 def read_failure(path: Path) -> RequirementInconclusive:
-    """Return the error that `write_failure` wrote."""
+    """Read a `.failed` file, and return its reason for missing facts as an exception for the caller to raise."""
     data = json.loads(path.read_text(encoding="utf-8"))
     reason = data["gap_reason"]
     return RequirementInconclusive(data["message"], GapReason(reason) if reason else None)

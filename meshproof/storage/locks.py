@@ -18,7 +18,7 @@ from meshproof.model.fleet import Fleet
 
 @contextmanager
 def hold_lock(folder: Path, *, exclusive: bool) -> Iterator[None]:
-    """Hold the lock in `folder`, in shared or exclusive mode. Blocks without a timeout."""
+    """Hold the inter-process readers-writer lock in `folder`, shared or exclusive. Blocks without a timeout."""
     mode = fcntl.LOCK_EX if exclusive else fcntl.LOCK_SH
     with lock_file(folder / ".turnstile", mode) as turnstile, lock_file(folder / ".inside", mode):
         if not exclusive:
@@ -61,7 +61,7 @@ def lease_folder(fleet: Fleet) -> Path:
 
 
 def hold_pod_ip_lock(fleet: Fleet, *, exclusive: bool) -> AbstractContextManager[None]:
-    """Return the lock for creating pods on a region's last node; exclusive for a check that follows a released IP."""
+    """Return the lock to hold while creating pods on a region's last node; exclusive keeps a freed pod IP unused."""
     folder = lease_folder(fleet) / "pod-ips"
     folder.mkdir(mode=0o700, exist_ok=True)
     return hold_lock(folder, exclusive=exclusive)

@@ -16,7 +16,7 @@ _COVERED = ("fleet.json", *(f"facts/{pattern}" for pattern in RECORDED))
 
 @dataclass(frozen=True)
 class Manifest:
-    """The content of manifest.json.
+    """The manifest.json of a recording: the run that gathered its facts, and the checksums of its files.
 
     Attributes:
         run: the id of the live run that gathered the facts.

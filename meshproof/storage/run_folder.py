@@ -33,42 +33,42 @@ class Run:
 
     @property
     def facts(self) -> Path:
-        """One JSON file per family of facts."""
+        """The directory of the gathered facts, with one JSON file per family."""
         return self.folder / "facts"
 
     @property
     def evidence(self) -> Path:
-        """One folder per check."""
+        """The directory of the evidence files, with one subdirectory per check."""
         return self.folder / "evidence"
 
     @property
     def selection(self) -> Path:
-        """The checks that each process collected, so that a crashed check can be mapped to its requirement."""
+        """The directory in which each pytest process lists the checks that it collected, with their requirements."""
         return self.folder / "selection"
 
     @property
     def fleet(self) -> Path:
-        """The fleet, once the environment is up."""
+        """The path of fleet.json, which describes the fleet once the environment is up."""
         return self.folder / "fleet.json"
 
     @property
     def probes(self) -> Path:
-        """The deployed probe pods."""
+        """The path of probes.json, which lists the deployed probe pods."""
         return self.folder / "probes.json"
 
     @property
     def retries(self) -> Path:
-        """The number of retried API requests and execs, in one file per process."""
+        """The directory in which each process stores its number of retried API requests and execs."""
         return self.folder / "retries"
 
     @property
     def log(self) -> Path:
-        """The log of all processes."""
+        """The path of run.log, which all processes of the run append to."""
         return self.folder / "run.log"
 
     @property
     def events(self) -> Path:
-        """The log records that the summary needs, as JSON lines: bugs, and created and deleted resources."""
+        """The path of events.jsonl, which logs bugs and created and deleted resources for the run's summary."""
         return self.folder / "events.jsonl"
 
     @property

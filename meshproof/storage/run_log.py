@@ -105,7 +105,7 @@ def _attached(handler: logging.Handler) -> Iterator[None]:
 
 
 def log_to_stream(stream: TextIO, level: str, process: str = "main") -> AbstractContextManager[None]:
-    """Within the context, print the records of a level, such as "info", and above."""
+    """Return a context in which meshproof's log records of `level` ("info") and above are written to `stream`."""
     handler = _TerminalHandler(stream)
     handler.setLevel(level.upper())
     handler.setFormatter(LogFormatter(process))

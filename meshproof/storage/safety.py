@@ -16,7 +16,7 @@ _LAST_OUTAGE = ".last-outage.json"
 
 
 def stop_disruptions(run: Run, reason: str) -> None:
-    """Make the guard refuse every later injection of this run. An earlier reason is kept."""
+    """Record `reason` so that every later fault injection of this run is refused. An earlier reason is kept."""
     if not stop_reason(run):
         write_text(run.folder / _STOP, reason)
 
@@ -36,17 +36,17 @@ class LastOutage:
 
 
 def begin_outage(run: Run, name: str) -> None:
-    """Suspend the stop condition, which would take the intended effects of an outage for harm."""
+    """Record that an outage is active, so that its intended effects do not stop the run's disruptions as harm."""
     write_text(run.folder / _LAST_OUTAGE, to_json(LastOutage(name, active=True)))
 
 
 def end_outage(run: Run) -> None:
-    """Resume the stop condition, if it was suspended."""
+    """Record that the run's outage is over, so that harm to the database again stops further disruptions."""
     write_text(run.folder / _LAST_OUTAGE, to_json(LastOutage(last_outage(run).name)))
 
 
 def last_outage(run: Run) -> LastOutage:
-    """Return what `begin_outage` and `end_outage` have recorded."""
+    """Return the name of the run's latest outage and whether it is active; the name is "" if there was none."""
     path = run.folder / _LAST_OUTAGE
     return from_json(LastOutage, path.read_bytes()) if path.exists() else LastOutage()
 
@@ -62,7 +62,7 @@ class Unmet:
 
 
 def record_unmet(run: Run, check: str, findings: Sequence[Unmet]) -> None:
-    """Replace what a check (by its pytest node id) has found, which may be nothing when it runs again."""
+    """Store the findings of a check (a pytest node id) that may forbid disruptions, replacing its earlier ones."""
     path = run.folder / _UNMET / f"{sha256(check.encode()).hexdigest()[:12]}.json"
     if findings:
         path.parent.mkdir(exist_ok=True)
@@ -72,7 +72,7 @@ def record_unmet(run: Run, check: str, findings: Sequence[Unmet]) -> None:
 
 
 def read_unmet(folder: Path) -> list[Unmet]:
-    """Return what the checks of the run in this folder have recorded."""
+    """Return the findings that may forbid a disruption, as recorded by all checks of the run in `folder`."""
     records = (from_json(_Record, path.read_bytes()) for path in sorted(folder.glob(f"{_UNMET}/*.json")))
     return [finding for record in records for finding in record.findings]
 

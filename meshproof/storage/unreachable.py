@@ -16,7 +16,7 @@ class _Record:
 
 
 def read_unreachable(run: Run) -> tuple[UnreachableCluster, ...]:
-    """Return the clusters, in the order in which they were added. Raises OSError."""
+    """Return the clusters that the run has recorded as unreachable, oldest first. Raises OSError."""
     path = facts_file(run.facts, _NAME)
     return read_facts(path, _Record).clusters if path.exists() else ()
 

@@ -15,7 +15,7 @@ from meshproof.probes.messages import AuthenticateRequest, Handshake, Handshakes
 
 
 def authenticate(operation: AuthenticateRequest, deadline: float) -> HandshakesResult:
-    """Run `attempt_login` for each of `targets`, with `timeout`; return {"targets": [result, ...]}.
+    """Attempt a database login at each of `targets` with `attempt_login`; return {"targets": [result, ...]}.
 
     Attempts on one port are sequential, to stay below the server's connection limit, and stop after a connect timeout.
     If the server accepts a connection and then stalls, they start again, once, so that the controls enclose them all.

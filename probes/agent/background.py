@@ -53,7 +53,7 @@ class Daemon:
         return float("inf")
 
     def on_control(self, _mask: int) -> None:
-        """Accept a control connection. There is no timeout: on a busy node the client may not run for seconds."""
+        """Accept a connection on the control socket, and await its command without a timeout: nodes can be busy."""
         try:
             connection, _ = self.control.accept()
         except OSError:
@@ -82,7 +82,7 @@ class Daemon:
 
 
 def control_address(name: str) -> str:
-    """Return an abstract socket address: it needs no file and is private to the network namespace."""
+    """Return the address of a daemon's control socket. It is abstract, and so private to the network namespace."""
     return "\0meshproof/" + name
 
 

@@ -26,7 +26,7 @@ def full_timestamp_option(overflow_at: int) -> bytes:
 
 
 class Batch:
-    """Probes of one kind, as `probing.probe` specifies them. Subclasses call `finish` for each."""
+    """A set of concurrent probes of one kind, with their results. Subclasses send them, and call `finish` for each."""
 
     def __init__(self, spec: BatchSpec) -> None:
         self.kind: str = spec["kind"]
@@ -68,7 +68,7 @@ class Batch:
             sock.bind((self.source, self.source_port))
 
     def start_sample(self, index: int) -> None:
-        """Note that a probe's timeout starts now."""
+        """Record the agent's scheduling delay at the start of a probe's timeout, for `disturbed` to compare."""
         self.delay_at_start[index] = self.loop.delay.total
 
     def disturbed(self, index: int) -> bool:

@@ -13,7 +13,7 @@ RETRY_PAUSE = 0.5
 
 
 def clock(operation: ClockRequest, deadline: float) -> ClockResult:
-    """Request the runner's time until a round trip is within `target_rtt` or `timeout` passes.
+    """Exchange timestamps with the runner until a round trip is within `target_rtt` or `timeout` passes.
 
     After `rounds` requests, one that is accurate to `tolerance` suffices: a distant runner never reaches the target,
     and a busy one needs more attempts.
@@ -44,7 +44,7 @@ def clock(operation: ClockRequest, deadline: float) -> ClockResult:
 
 
 def is_conclusive(rounds: list[list[float]], tolerance: float) -> bool:
-    """Return whether the fastest round takes less than `tolerance` seconds, or bounds the offset within it.
+    """Return whether the fastest timestamp exchange takes under `tolerance` seconds, or bounds the offset by it.
 
     Two nodes with the same time that both meet this are shown to differ by less than twice the tolerance.
     """

@@ -61,7 +61,7 @@ class DatagramBatch(Batch):
             self.sock.close()
 
     def pump(self, now: float) -> float:
-        """Retransmit or expire the probes that are due, then fill the window."""
+        """Retransmit or expire the probes that are due, start new ones, and return the next wake-up time."""
         while self.due and self.due[0][0] <= now:
             index = self.due.popleft()[1]
             if self.outcome[index] is not None:
@@ -85,7 +85,7 @@ class DatagramBatch(Batch):
         return self.due[0][0] if self.due else now
 
     def send(self, index: int) -> None:
-        """Send one datagram. A send error may belong to an earlier one, so drain the error queue and retry first."""
+        """Send the next datagram of a probe. A send error ends the probe only if it recurs without a queued error."""
         attempt = len(self.sent[index])
         datagram = self.build(index, attempt)
         now = time.monotonic()  # before sending: a local reply can arrive before sendto returns
@@ -139,7 +139,7 @@ class DatagramBatch(Batch):
             self.finish(index, OPEN, rtt=rtt, sends=attempt + 1, **columns)
 
     def other_sender(self, index: int) -> str:
-        """Return the address or port for which a connected socket would discard the reply; "" if it would not."""
+        """Return the last reply's source address or "port N" if it differs from the probe's target; otherwise ""."""
         address, port = self.sender[:2]
         if address != self.targets[index][0]:
             return str(address)
@@ -179,7 +179,7 @@ class DatagramBatch(Batch):
         """Handle an ICMP "fragmentation needed" error. Does nothing by default; path MTU probes override it."""
 
     def find_pending(self, address: Any) -> int | None:
-        """Find a pending probe by address and port, for ICMP errors that quote too few bytes."""
+        """Return the index of a pending probe to this (address, port); None if there is none."""
         for index in self.sent:
             if self.outcome[index] is None and tuple(self.targets[index][:2]) == tuple(address[:2]):
                 return index

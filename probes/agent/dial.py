@@ -17,7 +17,7 @@ PROTOCOLS = ["postgresql", "http/1.1", "h2"]
 
 
 def dial(operation: DialRequest, _deadline: float) -> DialResult:
-    """Run `attempt_dial` concurrently for `targets`, with `timeout`; return {"targets": [[attempt, ...], ...]}.
+    """Time TLS handshakes with all `targets` concurrently; return {"targets": [[`attempt_dial` result, ...], ...]}.
 
     The first attempt has a large ClientHello. If it fails, a small one follows as the control, and then both again.
     """
@@ -86,7 +86,7 @@ class TlsClient:
 
 
 def padded_client(name: str) -> TlsClient:
-    """Return a client whose ClientHello is as large as Go's. Servers ignore unknown protocols (RFC 7301, 3.2)."""
+    """Return a TLS client whose ClientHello is padded to Go's size with unknown ALPN protocols (RFC 7301, 3.2)."""
     protocols = list(PROTOCOLS)
     while True:
         client = TlsClient(name, protocols)
@@ -97,7 +97,7 @@ def padded_client(name: str) -> TlsClient:
 
 
 def negotiate(sock: socket.socket, client: TlsClient, preamble: bytes, deadline: float) -> None:
-    """Complete the handshake by the deadline. Raises OSError."""
+    """Send the `preamble`, if any, and complete the client's TLS handshake by the deadline. Raises OSError."""
 
     def exchange(data: bytes) -> bytes:
         sock.settimeout(max(0.001, deadline - time.monotonic()))

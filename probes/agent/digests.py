@@ -7,7 +7,7 @@ from typing import Iterable
 
 
 def reduce_rows(rows: Iterable[str], known: str) -> str:
-    r"""Return the rows as lines or, for a result of `SharedTable.known`, sorted and bucket by bucket.
+    r"""Return table rows as lines; with `known` digests, sorted into buckets, of which known ones become digests.
 
     A known bucket is a line with \x01 and its digest. Any other is its rows and a line with only \x01.
     """

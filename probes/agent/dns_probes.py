@@ -18,12 +18,12 @@ class DnsOverTcp(Exchange):
     sends_first = True
 
     def request(self, index: int, target: Any) -> bytes:
-        """Build the query."""
+        """Build the length-prefixed query for the A record of the target's name."""
         query = build_dns_query(index & 0xFFFF, target[2], "A")
         return struct.pack("!H", len(query)) + query
 
     def parse_reply(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
-        """Summarize the response once it is complete."""
+        """Return (outcome, columns) with the DNS response's RCODE and addresses; None while it is incomplete."""
         if len(received) < 2 or len(received) < 2 + struct.unpack_from("!H", received)[0]:
             return None
         summary = summarize_dns_response(received[2:], index & 0xFFFF)
@@ -38,12 +38,12 @@ class DnsBatch(DatagramBatch):
         self.forms = spec.get("forms", [("A", False)])
 
     def build(self, index: int, attempt: int) -> bytes:
-        """Build the query."""
+        """Build a probe's DNS query, with the next record type and EDNS setting in `forms`."""
         record_type, edns = self.forms[index % len(self.forms)]
         return build_dns_query(index & 0xFFFF, self.targets[index][2], record_type, edns)
 
     def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
-        """Summarize a response. Retransmissions share an ID, so it is attributed to the latest."""
+        """Return (probe index, latest attempt, OPEN, columns) for a DNS response; None if it matches no query."""
         if len(data) < 12:
             return None
         index = struct.unpack_from("!H", data)[0]
@@ -53,7 +53,7 @@ class DnsBatch(DatagramBatch):
         return index, len(self.sent[index]) - 1, OPEN, {"answer": summary}
 
     def match_quote(self, quoted: bytes, address: Any) -> int | None:
-        """Match by query ID."""
+        """Return the index of the probe that an ICMP error quotes, by DNS query ID or else by address; or None."""
         if len(quoted) >= 2:
             index = struct.unpack_from("!H", quoted)[0]
             if index < len(self.targets):

@@ -62,7 +62,7 @@ def output_interfaces(sock: socket.socket, address: str) -> list[int]:
 
 
 def route_and_rules(sock: socket.socket, flow: FiveTuple) -> tuple[str, list[str]]:
-    """Look up a forwarded packet. The kernel reports only the table, so the rule is found by its selectors."""
+    """Return the route of a forwarded flow, and the added `ip rule`s that match; ("", []) if its source has none."""
     inputs = output_interfaces(sock, flow[1])
     if not inputs:
         return "", []

@@ -49,7 +49,7 @@ def send_segments(sock: socket.socket, data: bytes, size: int) -> None:
 
 
 class Flow:
-    """A connection to a sink, which sends `segments` packets once it is established. It stays on one path."""
+    """A TCP connection to an agent's sink listener that sends `segments` packets, and keeps to one ECMP path."""
 
     def __init__(self, target: Target, segments: int, port: int = 0) -> None:
         self.target, self.segments = target, segments
@@ -74,7 +74,7 @@ class Flow:
             pass  # it is in use, so the kernel chooses another
 
     def advance(self, timeout: float) -> bool:
-        """Take the next step, and return whether to keep waiting. Each step has `timeout` seconds."""
+        """Send the segments once connected, and return whether the handshake or the ACKs are pending and in time."""
         in_time = time.monotonic() < self.since + timeout  # read first: the process may be descheduled at any point
         state = tcp_state(self.sock)
         if state["state"] in (TCP_SYN_SENT, TCP_CLOSE):
@@ -86,7 +86,7 @@ class Flow:
         return in_time and not self.delivered
 
     def send(self, segments: int) -> bool:
-        """Send packets of one byte, and start the next step. Return whether the connection took them."""
+        """Send `segments` one-byte packets, and restart the timeout. Return False after a socket error."""
         try:
             send_segments(self.sock, bytes(segments), 1)
         except OSError:
@@ -166,7 +166,7 @@ def late_flows(group: list[Flow], in_time: Container[Flow]) -> list[Flow]:
 
 
 def count_flows(group: list[Flow], neighbours: list[Flow], lost: dict[Flow, int], held: bool) -> FlowCounts:
-    """Return the result of `flow_loss` for one target. `lost` is the result of `count_lost_segments`."""
+    """Return the counts of delivered, delayed and stuck flows and of lost packets for one target of `flow_loss`."""
     in_time = [flow for flow in group if flow in lost]
     late = late_flows(group, lost)
     recovered = sum(flow.delivered for flow in late)
@@ -184,7 +184,7 @@ def count_flows(group: list[Flow], neighbours: list[Flow], lost: dict[Flow, int]
 
 
 class IdleConnections(Daemon):
-    """Two connections to each sink in `targets`, which carry nothing, not even keepalives, until they are checked."""
+    """A daemon that holds two connections to each sink in `targets` idle, without keepalives, until it checks them."""
 
     def __init__(self, spec: HoldIdleRequest) -> None:
         super().__init__(spec)
@@ -200,7 +200,7 @@ class IdleConnections(Daemon):
         super().handle_command(connection, command)
 
     def check(self) -> list[IdleResult]:
-        """Send a byte on every connection, and on as many new ones as the positive control."""
+        """Send a byte on each idle connection and on new ones as the control; return the result for each target."""
         states = [[tcp_state(flow.sock) for flow in group] for group in self.groups]
         awaited = [group if self.may_answer(before) else [] for group, before in zip(self.groups, states)]  # noqa: B905
         controls = [[Flow(flow.target, 1) for flow in group] for group in awaited]
@@ -222,7 +222,7 @@ class IdleConnections(Daemon):
         return results
 
     def may_answer(self, states: list[dict[str, int]]) -> bool:
-        """Return False for a target that has accepted no connection, for longer than the timeout already."""
+        """Return whether to wait for a target: it has accepted a connection, or the timeout has not yet passed."""
         is_recent = time.monotonic() - self.opened < self.timeout
         return is_recent or any(state["acked"] for state in states)
 

@@ -16,7 +16,7 @@ BEAT = struct.Struct("!B7xII")  # the ICMP header, which a ping socket completes
 
 
 class Heartbeat(Daemon):
-    """An echo request to each of `addresses` every `interval`, `limit` times or until the command "check".
+    """A daemon that pings each of `addresses` every `interval`, `limit` times or until the command "check".
 
     A busy process causes no loss: the target's kernel replies, a reply counts however late it is, and the requests
     that were due while the agent was not running are not sent.
@@ -30,7 +30,7 @@ class Heartbeat(Daemon):
         self.sent_at: list[float] = []
 
     def tick(self) -> float:
-        """Read the replies, and send the requests if they are due."""
+        """Read the echo replies, send the requests if they are due, and return the seconds until the next ones."""
         with suppress(BlockingIOError):
             while True:
                 with suppress(struct.error, IndexError):
@@ -48,7 +48,7 @@ class Heartbeat(Daemon):
         return max(0.0, self.due - time.monotonic())
 
     def handle_command(self, connection: socket.socket, command: bytes) -> None:
-        """Stop sending on "check"."""
+        """Reply with the daemon's state; if the command is "check", also stop sending echo requests."""
         if command == b"check":
             self.limit = 0
         super().handle_command(connection, command)

@@ -54,7 +54,7 @@ class IcmpBatch(DatagramBatch):
         return index, attempt, OPEN, {"ttl": ttl}
 
     def match_quote(self, quoted: bytes, address: Any) -> int | None:
-        """Match by sequence number, which is within the 8 bytes that every ICMP error quotes."""
+        """Return the index of the probe that an ICMP error quotes, by its sequence number; None if none matches."""
         if len(quoted) < 8:
             return None
         identifier, index = struct.unpack_from("!HH", quoted, 4)

@@ -19,7 +19,7 @@ HANDSHAKE_FIELDS = ("offered", "agreed", "own_scale", "peer_scale", "own_mss", "
 
 
 def payload(offset: int, size: int) -> memoryview:
-    """Return `size` bytes of a transfer, but at most `CHUNK`."""
+    """Return `size` bytes of a transfer's fixed test pattern from `offset` on, but at most `CHUNK`."""
     return memoryview(PATTERN)[offset % PERIOD :][: min(size, CHUNK)]
 
 
@@ -32,13 +32,13 @@ def count_changed(data: bytes, offset: int) -> int:
 
 
 def offered_options() -> int:
-    """Return the options that this network namespace is known to offer. TCP_INFO has only the agreed ones."""
+    """Return the bit mask of the TCP options (timestamps, SACK, window scaling) that the sysctls here enable."""
     values = read_files({"files": ["/proc/sys/net/ipv4/" + name for name in OPTION_SYSCTLS]}, 0)["contents"]
     return sum(1 << bit for bit, value in enumerate(values) if value and int(value))
 
 
 def describe_handshake(sock: socket.socket, offered: int) -> bytes:
-    """Return a line with the `HANDSHAKE_FIELDS` of a new connection, which the fact `TcpEnd` describes."""
+    """Return a line of numbers with a connection's TCP options, window scales and MSS: the `HANDSHAKE_FIELDS`."""
     info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_OPTIONS.size)
     agreed, scales, mss, path_mtu, advertised = TCP_OPTIONS.unpack(info)
     own_mss = max(0, min(advertised, path_mtu - MAX_HEADERS[sock.family]))

@@ -122,7 +122,7 @@ class Listeners(Daemon):
         self.watch(connection, lambda mask: self.compare_input(connection, counts))
 
     def compare_input(self, connection: socket.socket, counts: dict[str, int]) -> None:
-        """Read incoming data. At EOF, reply with the number of bytes, and of those that differ from a transfer's."""
+        """Read a transfer's data. At EOF, reply with the bytes received and how many differ from the test pattern."""
         try:
             for _ in range(16):
                 data = connection.recv(CHUNK)
@@ -138,7 +138,7 @@ class Listeners(Daemon):
             self.disconnect(connection)
 
     def record_mark(self, mark: str) -> None:
-        """Record a mark and reply to the waiters that it satisfies."""
+        """Count the arrival of a marked datagram, and reply to the clients whose awaited marks are now complete."""
         if mark in self.seen["marked"] or len(self.seen["marked"]) < MAX_MARKS:
             self.count("marked", mark)
         for waiter in [entry for entry in self.waiters if self.has_marks(*entry[1:])]:

@@ -22,7 +22,7 @@ STALE_ROUNDS = 8
 
 
 class HeldConnection:
-    """A connection to a sink that sends a byte in every round. It never blocks."""
+    """A non-blocking TCP connection to a sink listener, which sends a byte in every round of monitoring."""
 
     def __init__(self, address: str, port: int) -> None:
         self.target = address, port
@@ -32,7 +32,7 @@ class HeldConnection:
         self.was_open = False
 
     def advance(self, reachable: bool) -> str:
-        """Return "flowing" if data was acknowledged since the last round, else "stalled", or "unopened" if none ever.
+        """Send a byte; return "flowing" if data was ACKed since the last call, else "stalled"; "unopened" if never.
 
         It is replaced if it stays stalled while the target is `reachable`: its retransmissions can be minutes apart.
         """

@@ -49,7 +49,7 @@ class PmtuBatch(DatagramBatch):
         super().open(loop)
 
     def body(self, index: int, attempt: int) -> bytes:
-        """Pad the token to the target size."""
+        """Return the payload of a probe attempt: its token, padded to the probe's IP packet size."""
         return super().body(index, attempt).ljust(self.targets[index][3] - IP_HEADER - TRANSPORT_HEADER, b"\0")
 
     def send(self, index: int) -> None:
@@ -105,11 +105,11 @@ class PmtuBatch(DatagramBatch):
 
 
 class UdpPmtuBatch(PmtuBatch, UdpBatch):
-    """Probes of the forward path only: the listener's replies are small."""
+    """Path MTU probes over UDP. They measure only the forward path, because the listener's replies are small."""
 
 
 class IcmpPmtuBatch(PmtuBatch, IcmpBatch):
-    """The fallback without a listener. Echo replies are full-sized, so the return path is measured too."""
+    """Path MTU probes by ICMP echo, if UDP fails. Replies are full-sized, so the return path is measured too."""
 
 
 class MssBatch(TcpBatch):
@@ -123,7 +123,7 @@ class MssBatch(TcpBatch):
         self.options: dict[int, int] = {}
 
     def succeed(self, fd: int, outcome: str, columns: dict[str, Any]) -> None:
-        """Read TCP_MAXSEG before the socket is closed."""
+        """Record the outcome of a completed probe, with the connection's MSS and the size of its TCP options."""
         index, sock = self.in_flight[fd][:2]
         negotiated = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)[5]  # tcpi_options
         self.options[index] = TIMESTAMPS_SIZE if negotiated & TCPI_OPT_TIMESTAMPS else 0
@@ -152,7 +152,7 @@ class PmtuSearch:
         self.detail = ""
 
     def update(self, outcomes: dict[int, tuple[str, Any, str]]) -> None:
-        """Narrow the interval from one round: size -> (outcome, rejection, detail)."""
+        """Narrow the PMTU interval with a round's {size: (outcome, rejection, detail)}, and choose the next sizes."""
         open_sizes = [size for size in self.sizes if outcomes[size][0] == OPEN]
         if not open_sizes and self.largest_passed is None:
             self.sizes = []
@@ -287,7 +287,7 @@ def local_mtus(sock: socket.socket, address: str, devices: dict[int, int]) -> Lo
 def search_all(
     batch_class: Any, operation: MtuRequest, searches: list[PmtuSearch], extra_batches: list[Batch], deadline: float
 ) -> None:
-    """Run the searches to completion. The RTTs of each round set the timeout of the next."""
+    """Run the PMTU searches until all have ended or the deadline passes. `extra_batches` join the first round."""
     timeout, tries = operation["timeout"], operation["tries"]
     active = [search for search in searches if search.sizes]
     while active and time.monotonic() < deadline:

@@ -31,7 +31,7 @@ class Multiplexer:
         self.unsent = {1: bytearray()}
 
     def serve(self) -> None:
-        """Return when stdin is closed or nothing has happened for 15 minutes."""
+        """Relay requests and responses until stdin is closed or nothing has happened for 15 minutes."""
         os.set_blocking(1, False)
         gc.freeze()  # a collection in a child would copy every shared page
         while True:
@@ -51,7 +51,7 @@ class Multiplexer:
                     return
 
     def flush(self, fd: int) -> None:
-        """Write as much as the descriptor takes."""
+        """Write as much of a descriptor's queued data as it takes without blocking."""
         data = self.unsent[fd]
         try:
             del data[: os.write(fd, data)]
@@ -61,7 +61,7 @@ class Multiplexer:
             del data[:]
 
     def read_runner(self) -> bool:
-        """Queue complete frames for their children. Return False at the end of stdin."""
+        """Read from stdin, and queue each frame for its request's child, forking new ones. Return False at EOF."""
         data = os.read(0, CHUNK)
         self.received += data
         for _, request, payload in pop_frames(self.received):

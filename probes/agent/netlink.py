@@ -165,7 +165,7 @@ def read_nexthop_objects(sock: socket.socket) -> dict[int | None, list[Hop]]:
 
 
 def parse_hop(attrs: dict[int, bytes], interface: int, flags: int) -> list[Hop]:
-    """Return the next hop with these route attributes, or nothing if it is dead."""
+    """Return a list with the next hop (gateway, interface index, onlink) in route attributes; [] if it is dead."""
     gateway = decode_gateway(attrs.get(5) or attrs.get(18, b"")[2:])  # RTA_GATEWAY, or RTA_VIA after its family
     return [] if flags & RTNH_F_DEAD else [(gateway, interface, bool(flags & RTNH_F_ONLINK))]
 
@@ -282,7 +282,7 @@ def route_get(operation: RouteGetRequest, _deadline: float) -> RouteGetResult:
 
 
 def select_route(sock: socket.socket, flow: FiveTuple) -> tuple[str, int | None]:
-    """Return a route as in `route_get`, and its table unless it discards. The source "" is this host."""
+    """Return a flow's route as "via GATEWAY dev DEVICE" with its table, or else why it is discarded and None."""
     protocol, origin, source_port, address, port = flow
     selectors = struct.pack("=HHB3x", 5, 27, protocol)  # RTA_IP_PROTO
     for kind, number in ((28, source_port), (29, port)):  # RTA_SPORT, RTA_DPORT

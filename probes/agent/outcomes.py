@@ -36,7 +36,7 @@ class IcmpError:
 
     @property
     def type_and_code(self) -> tuple[int, int]:
-        """The value of the column `icmp`."""
+        """The ICMP type and code, as the result column `icmp` has them."""
         return self.kind, self.code
 
     @property

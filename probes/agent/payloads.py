@@ -21,7 +21,7 @@ SIZE_STEPS = 12
 
 
 def payloads(operation: PayloadsRequest, _deadline: float) -> PayloadsResult:
-    """Run `exchange_payload` concurrently for `targets`, with `timeout` for each wait.
+    """Exchange full-size TCP segments with all `targets` concurrently, with `timeout` for each wait.
 
     After a stall, the exchange is repeated with a small MSS as the positive control, at full size, and with a small MSS
     again. Returns {"targets": [[attempt, ...], ...]}.
@@ -130,7 +130,7 @@ def converse(sock: socket.socket, target: PayloadTarget, result: PayloadOutcome,
 
 
 def send_sampled(sock: socket.socket, data: bytes, result: PayloadOutcome, timeout: float) -> None:
-    """Send data. On the first call, start with small packets and count those that are lost."""
+    """Send data. On a connection's first call, start with small packets, and count their loss in `result`."""
     if result["sent"]:
         sock.sendall(data)
         return

@@ -14,7 +14,7 @@ from meshproof.probes.messages import DaemonRequest, ListenRequest, PortListener
 
 
 class PortListeners(Listeners):
-    """Listeners that report an unavailable port instead of substituting a free one."""
+    """TCP, UDP and SCTP listeners on exact ports. They report an unavailable port, and do not take a free one."""
 
     def __init__(self, spec: ListenRequest) -> None:
         self.failed: dict[str, str] = {}
@@ -74,7 +74,7 @@ class PortListeners(Listeners):
                 continue
 
     def handle_command(self, connection: socket.socket, command: bytes) -> None:
-        """Reply, and reset the counters if the command is "take_counters"."""
+        """Reply with the daemon's state, and then reset the counters if the command is "take_counters"."""
         super().handle_command(connection, command)
         if command == b"take_counters":
             self.seen = {kind: {} for kind in self.seen}

@@ -98,7 +98,7 @@ class PortScan:
                     sock.close()
 
     def record(self, burst: Burst) -> None:
-        """Classify responses. An ICMP error can have the errno of a reset, but only a filter or a router sends it."""
+        """Record each answered port of a burst as accepted or reset, or count it as denied after an ICMP error."""
         for sock, port in burst.take_answered():
             code = None if read_error_queue(sock) else sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
             if code == errno.ECONNREFUSED:
@@ -111,7 +111,7 @@ class PortScan:
             sock.close()
 
     def close(self) -> None:
-        """End the remaining attempts. Those without a response have no result."""
+        """Close all sockets, and record the ports that have not yet responded as undecided."""
         for burst in self.bursts:
             self.record(burst)
             for sock, port in burst.attempts.values():

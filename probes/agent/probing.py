@@ -33,7 +33,7 @@ def make_batch(spec: BatchSpec) -> Batch:
 
 
 def probe(operation: ProbeRequest, deadline: float) -> ProbeResult:
-    """Run all `batches` and return the `Batch.result` of each. A batch has these keys, the first two required.
+    """Run the probe `batches` concurrently, and return the result of each. Only `kind` and `targets` are required.
 
     - `kind`: see `make_batch`.
     - `targets`: [[address, port, expected listener identity or DNS name], ...]. For datagrams, all of one IP family.

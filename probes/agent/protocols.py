@@ -31,7 +31,7 @@ class GreetingExchange(Exchange):
     resets = True
 
     def parse_reply(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
-        """Verify the greeting once the line is complete."""
+        """Return (outcome, columns) after checking the listener's identity; None while its line is incomplete."""
         return check_greeting(received, target[2]) if received.endswith(b"\n") else None
 
 
@@ -39,7 +39,7 @@ class LineExchange(Exchange):
     """Read one line from an external echo host: the source address that it sees."""
 
     def parse_reply(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
-        """Accept any complete line."""
+        """Return OPEN with the first line received as the `answer`; None while that line is incomplete."""
         if b"\n" not in received:
             return None
         return OPEN, {"answer": received.split(b"\n")[0].decode("ascii", "replace").strip()}
@@ -51,12 +51,12 @@ class ConnectOnly(Exchange):
     sends_first = True
 
     def request(self, index: int, target: Any) -> bytes:
-        """Send nothing."""
+        """Return b"", which ends the probe as soon as it has connected."""
         return b""
 
 
 def check_greeting(line: bytes, expected: str) -> tuple[str, dict[str, Any]]:
-    """Return (outcome, columns). A reply from another listener counts as a drop: the target never got the probe."""
+    """Return (outcome, columns) for a listener's greeting: OPEN for the `expected` identity, DROPPED for another."""
     fields = line.decode("ascii", "replace").split()
     if len(fields) != 3:
         return INCONCLUSIVE, {"detail": "connected, but not to a probe listener"}

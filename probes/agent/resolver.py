@@ -28,14 +28,14 @@ RESOLV_CONF = "/etc/resolv.conf"
 
 
 class UdpQueryBatch(DnsBatch):
-    """Queries of any record type over UDP."""
+    """DNS queries of any record type over UDP."""
 
     def build(self, index: int, attempt: int) -> bytes:
-        """Build the query."""
+        """Build a probe's DNS query, with EDNS, for the name and record type of its target."""
         return build_dns_query(index & 0xFFFF, self.targets[index][2], self.targets[index][3], edns=True)
 
     def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
-        """Parse a response and add the latency since the first transmission."""
+        """Return (probe index, attempt, OPEN, columns) with the parsed DNS response and its latency; or None."""
         index = struct.unpack_from("!H", data)[0] if len(data) >= 12 else None
         if index not in self.sent:
             return None
@@ -47,15 +47,15 @@ class UdpQueryBatch(DnsBatch):
 
 
 class DnsQueryExchange(DnsOverTcp):
-    """A query of any record type over TCP."""
+    """A DNS query of any record type over TCP."""
 
     def request(self, index: int, target: Any) -> bytes:
-        """Build the query."""
+        """Build the length-prefixed DNS query, with EDNS, for the target's name and record type."""
         query = build_dns_query(index & 0xFFFF, target[2], target[3], edns=True)
         return struct.pack("!H", len(query)) + query
 
     def parse_reply(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
-        """Parse the response once it is complete."""
+        """Return (outcome, columns) with the parsed DNS response; None while it is incomplete."""
         if len(received) < 2 or len(received) < 2 + struct.unpack_from("!H", received)[0]:
             return None
         response = parse_dns_response(received[2:], index & 0xFFFF)
@@ -63,10 +63,10 @@ class DnsQueryExchange(DnsOverTcp):
 
 
 class TcpQueryBatch(TcpBatch):
-    """Queries over TCP, timed from the SYN to the last byte of the response."""
+    """DNS queries over TCP, timed from the SYN to the last byte of the response."""
 
     def succeed(self, fd: int, outcome: str, columns: dict[str, Any]) -> None:
-        """Add the latency to the response."""
+        """Record the outcome of a completed DNS query, with its latency in `seconds`."""
         if "answer" in columns:
             columns["answer"]["seconds"] = time.monotonic() - self.in_flight[fd][2]
         super().succeed(fd, outcome, columns)

@@ -14,7 +14,7 @@ FORWARDING_KINDS = ("unicast", "blackhole", "unreachable", "prohibit", "throw")
 
 
 def forwarding_table(operation: ForwardingTableRequest, deadline: float) -> ForwardingTableResult:
-    """Return the `links` and `addresses` of `kernel`, and as `rows` the `route_rows` of `table`, less those `known`."""
+    """Return the kernel's `links`, `addresses` and route `rows`; rows with `known` digests become those digests."""
     tables = kernel(operation, deadline)
     rows = reduce_rows(route_rows(tables, operation["table"]), operation["known"])
     return {"links": tables["links"], "addresses": tables["addresses"], "rows": rows}

@@ -88,7 +88,7 @@ def control_probe(control: Target | None) -> str:
 
 
 def run(request: AgentRequest) -> AgentResult:
-    """Run the operations between two control probes. Raises ValueError, before any has run, if one is unknown."""
+    """Run a request's operations between two control probes. Raises ValueError at once for an unknown operation."""
     for operation in request["operations"]:
         if operation["op"] not in OPERATIONS:
             raise ValueError("unknown operation %r: expected one of %s" % (operation["op"], ", ".join(OPERATIONS)))
@@ -113,7 +113,7 @@ def run(request: AgentRequest) -> AgentResult:
 
 
 def main(source: BinaryIO, sink: BinaryIO) -> None:
-    """Handle one length-prefixed request."""
+    """Read one length-prefixed JSON request from `source`, run it, and write the result to `sink`."""
     request = json.loads(source.read(int(source.readline())))
     # Guarantees termination even if the runner is lost.
     signal.setitimer(signal.ITIMER_REAL, request["deadline"] + 2 * CONTROL_TIMEOUT + HARD_STOP)

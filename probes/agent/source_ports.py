@@ -38,7 +38,7 @@ def spread_ports(ports: range, count: int) -> list[int]:
 
 
 def failing_runs(worked: dict[int, bool]) -> list[list[int]]:
-    """Return the groups of failed ports between which no port worked, the largest first."""
+    """Return the runs of failed source ports with no working port in between, the largest first."""
     runs = [list(run) for success, run in groupby(sorted(worked), worked.get) if not success]
     return sorted(runs, key=len, reverse=True)
 

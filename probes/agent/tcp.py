@@ -29,7 +29,7 @@ TCP_HANDSHAKE = struct.Struct("68xI28xI")  # struct tcp_info: tcpi_rtt (µs), tc
 
 
 class TcpBatch(Batch):
-    """Probes with one connection each. Only the kernel retransmits, so `tries` has no effect."""
+    """TCP probes with one connection each. Only the kernel retransmits, so `tries` has no effect."""
 
     def __init__(self, spec: BatchSpec, exchange: Exchange) -> None:
         super().__init__(spec)
@@ -40,7 +40,7 @@ class TcpBatch(Batch):
         self.received: dict[int, bytes] = {}
 
     def pump(self, now: float) -> float:
-        """Expire timed-out connections, then fill the window."""
+        """Expire timed-out connections, start new ones up to `window`, and return the next wake-up time."""
         while self.in_flight:
             fd, (index, _sock, started) = next(iter(self.in_flight.items()))
             if started + self.timeout > now:

@@ -19,7 +19,7 @@ TLS_CERTIFICATE = 11  # type of the handshake message (RFC 5246, 7.4.2; RFC 8446
 
 
 def tls(operation: TlsRequest, deadline: float) -> HandshakesResult:
-    """Run `handshake` concurrently for `targets`, with `timeout` and `alert_timeout`; return {"targets": [...]}."""
+    """Attempt a TLS handshake with all `targets` concurrently; return {"targets": [`handshake` result, ...]}."""
     results: list[Handshake] = [{"outcome": INCONCLUSIVE} for _ in operation["targets"]]
 
     def attempt(index: int) -> None:

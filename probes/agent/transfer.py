@@ -30,7 +30,7 @@ TCP_INFO_BYTES_ACKED = 120  # byte offset in struct tcp_info
 
 
 def transfer(operation: TransferRequest, deadline: float) -> TransferResult:
-    """Repeat `transfer_once` until its rate reaches `goal`, at most `rounds` times. Raises OSError.
+    """Repeat a bulk TCP transfer until its rate reaches `goal`, at most `rounds` times. Raises OSError.
 
     Load can only slow a transfer down, so the best one counts. `SLOW_ROUNDS` suffice if load explains none of them.
     """
@@ -134,7 +134,7 @@ def tcp_info(sock: socket.socket, struct_format: str, offset: int) -> int:
 
 
 def read_sink_greeting(sock: socket.socket, identity: str) -> dict[str, int]:
-    """Return the sink's `HANDSHAKE_FIELDS`, if it sent them. Raises OSError if another server responds."""
+    """Read a sink's greeting; return its view of the TCP handshake, or {}. Raises OSError for another `identity`."""
     greeting, _, handshake = read_line(sock).partition(b"\n")  # both lines come in one segment
     outcome, columns = check_greeting(greeting, identity)
     if outcome != OPEN:

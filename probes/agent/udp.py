@@ -20,7 +20,7 @@ class UdpBatch(DatagramBatch):
         return self.body(index, attempt)
 
     def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
-        """Parse the greeting line and the echoed token."""
+        """Return (probe index, attempt, outcome, columns) for a listener's reply; None for an unrelated datagram."""
         greeting, newline, body = data.partition(b"\n")
         if not newline or len(body) < TOKEN.size:
             return None
@@ -31,7 +31,7 @@ class UdpBatch(DatagramBatch):
         return index, attempt, outcome, columns
 
     def match_quote(self, quoted: bytes, address: Any) -> int | None:
-        """Match by token, or by destination if the router quoted too few bytes."""
+        """Return the index of the probe that an ICMP error quotes, by its token or else its destination; or None."""
         if len(quoted) >= TOKEN.size:
             nonce, index, _attempt = TOKEN.unpack_from(quoted)
             if nonce == self.nonce and index < len(self.targets):
@@ -40,7 +40,7 @@ class UdpBatch(DatagramBatch):
 
 
 class AnyReplyBatch(UdpBatch):
-    """UDP probes of any server."""
+    """UDP probes of a server that is not an agent's listener: any reply counts as open."""
 
     def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
         """Accept whatever a target sends, as the reply to the latest transmission."""
@@ -60,7 +60,7 @@ class UdpFragmentBatch(UdpBatch):
         self.sock.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DONT)
 
     def build(self, index: int, attempt: int) -> bytes:
-        """Pad the token so that the packet exceeds the route's MTU."""
+        """Return a probe's UDP payload: its token, padded so that the packet exceeds the route's MTU."""
         return self.body(index, attempt).ljust(max(FRAGMENTED_SIZE, min(self.route_mtu(index), JUMBO_MTU)), b".")
 
     def route_mtu(self, index: int) -> int:

@@ -29,7 +29,7 @@ def run_canaries(plan: Plan, database: DatabaseAdapter) -> tuple[CanaryResult, .
 
 
 def _run_canary(database: DatabaseAdapter, canary: Canary, region: str) -> CanaryResult:
-    """Log in from a region and run a canary once. Errors are returned."""
+    """Log in from a region, run a canary query once, and return its result, which includes any error."""
     timeout = OPERATION_TIMEOUTS[database.engine]
     try:
         with closing(database.connect_canary(region, canary, within=LOGIN_TIMEOUT)) as session:

@@ -28,7 +28,7 @@ _USES_TLS = b"S"
 def find_silent(
     fleet: Fleet, dialer: Dialer, members: Sequence[PlannedMember], regions: Iterable[str]
 ) -> frozenset[Endpoint]:
-    """Return the endpoints at which clients of these regions time out.
+    """Return the (client region, host, port) endpoints of the database that time out for clients in `regions`.
 
     A member can be powered off, hung or behind a partition. A CockroachDB node that waits for `cockroach init` also
     accepts SQL connections without answering them (CockroachDB pull request 22663).
@@ -47,7 +47,7 @@ def find_silent(
 
 
 def _endpoints(fleet: Fleet, members: Sequence[PlannedMember], region: str) -> Iterator[Endpoint]:
-    """Yield the endpoints that the adapters connect to from a region, as far as the environment file opens them."""
+    """Yield the database's SQL and HTTP endpoints that the environment file allows clients in a region to use."""
     database = database_of(fleet.plan)
     if may_log_in(fleet, region, region):
         yield region, f"{database.public_service_in(region)}.{zone_of(fleet.plan, region)}", database.sql_port

@@ -15,7 +15,7 @@ from meshproof.probes.runtime.probe_pods import ProbeSet
 def open_database(
     clusters: Clusters, probe_set: ProbeSet, dialer: Dialer | None = None, unlisted: Collection[str] = ()
 ) -> DatabaseAdapter:
-    """Return an adapter that connects through probe pods or `database.access.addresses`; see `member_cache`."""
+    """Return the adapter for the plan's database. It connects through probe pods or `database.access.addresses`."""
     # Imported here, because psycopg is slow to load.
     from meshproof.probes.database.cockroachdb.adapter import CockroachDB
     from meshproof.probes.database.postgresql.adapter import PostgreSQL
@@ -25,7 +25,7 @@ def open_database(
 
 
 def member_cache(clusters: Clusters, unlisted: Collection[str] = ()) -> MemberCache:
-    """Return a cache that lists the database's pods. Those of the `unlisted` regions keep their planned names."""
+    """Return a cache of the database's pod names. For `unlisted` regions, it uses planned names and lists no pods."""
 
     def list_pods(region: str) -> list[str]:
         if region in unlisted:
@@ -37,6 +37,6 @@ def member_cache(clusters: Clusters, unlisted: Collection[str] = ()) -> MemberCa
 
 
 def regions_without_client(clusters: Clusters, probe_set: ProbeSet) -> list[str]:
-    """Return the regions that lack a pod to connect from, as a lost one does, provided that another region has one."""
+    """Return the regions that are unreachable or have no pod for database clients; [] if that is true of all."""
     probed = {pod.region for pod in probe_set.clients() if pod.region in clusters.reachable_regions}
     return [region.name for region in clusters.fleet.plan.regions if probed and region.name not in probed]

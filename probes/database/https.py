@@ -51,7 +51,7 @@ class HttpsResponse:
 def probe_health(
     get: Callable[[PlannedMember, str], HttpsResponse], members: Iterable[PlannedMember], paths: Sequence[str]
 ) -> tuple[HealthResponse, ...]:
-    """GET each path of each pod concurrently, and once more after a failure. The control is `Tunnels.failure`."""
+    """Request each health path from each database pod concurrently, retry a failure once, and return the responses."""
 
     def request(member: PlannedMember, path: str, first: str = "") -> HealthResponse:
         reply = get(member, path)
@@ -134,5 +134,5 @@ def _parse_date(header: str | None) -> datetime:
 
 
 def no_response(detail: str) -> HttpsResponse:
-    """Return the result of a request that failed, or was not sent."""
+    """Return an `HttpsResponse` without a status, for a request that failed or was not sent because of `detail`."""
     return HttpsResponse(None, b"", detail, datetime.now(UTC))

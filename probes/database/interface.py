@@ -37,9 +37,9 @@ HOST_SHARE = 0.25
 
 
 def stand_in_factor(plan: Plan) -> float:
-    """Return the factor, 1 or more, by which the clients of PostgreSQL wait longer because the plan's RTO is longer.
+    """Return the multiplier for PostgreSQL client timeouts: the plan's RTO divided by `STAND_IN_RTO`, at least 1.
 
-    A lab on a slow host has such a budget. A login that is abandoned too early only adds to the load of that host.
+    A lab on a slow host has a long RTO budget. A login that is abandoned too early only adds to the load of that host.
     """
     return max(1.0, plan.budgets.rto / STAND_IN_RTO)
 
@@ -108,10 +108,10 @@ class DatabaseAdapter(Protocol):
     def observe(
         self, condition: DatabaseCondition = HEALTHY, list_pods: Callable[[], PodListing] = PodListing
     ) -> DatabaseFacts:
-        """Collect the fact family "database": its status and then, unless it is degraded, the results of writes.
+        """Collect the database's status and, unless the database is degraded, the results of test writes.
 
-        It is degraded if the run's earlier `condition` says so, or that status and the result of `list_pods` do.
-        Failed queries become gaps; unlisted pods raise ProbeError.
+        It counts as degraded if `condition`, from earlier in the run, says so, or if its status and its pods show that.
+        Failed queries become gaps. Raises ProbeError if the database's pods cannot be listed.
         """
 
     def read_status(self, *, with_placement: bool = True) -> DatabaseFacts:
@@ -134,9 +134,9 @@ class DatabaseAdapter(Protocol):
         """
 
     def read_placement(self) -> DatabaseFacts:
-        """Read the current placement, nodes and pods. The workload's database is named `WORKLOADS_DATABASE`.
+        """Read the current replica placement, nodes and pods. The workload's database appears as `WORKLOADS_DATABASE`.
 
-        Failed queries become gaps; unlisted pods raise ProbeError.
+        Failed queries become gaps. Raises ProbeError if the database's pods cannot be listed.
         """
 
     def prepare(self, *, indexed: bool = False) -> str:
@@ -158,13 +158,13 @@ class DatabaseAdapter(Protocol):
         """Drop a temporary database that another adapter of this run created. Idempotent. Raises DatabaseError."""
 
     def unhealthy_reason(self) -> str:
-        """Read what is needed for `DatabaseState.problem`, and return that. It does not look at the pods."""
+        """Query the database, and return why it is not healthy, or "" if it is. Pod status is not considered."""
 
     def is_degraded(self) -> bool:
-        """Return whether the database's health shows a `DatabaseState.fault`, as opposed to none or a refusal."""
+        """Return whether the database shows a fault (`DatabaseState.fault`). A refused login or query is not one."""
 
     def read_load(self) -> Sequence[NodeLoad]:
-        """Return each live node's load, if the database spreads its load. Raises DatabaseError if one is unknown."""
+        """Return each live node's load; empty for PostgreSQL. Raises DatabaseError if a node's load is unknown."""
 
     def primary_region(self) -> str:
         """Return the region of the primary or of the workload's leaseholders; "" if unknown."""

@@ -11,7 +11,7 @@ from meshproof.model.plan import Plan
 
 
 class MemberCache:
-    """The pods to connect to. Thread-safe. Iterating never calls the API server, which an outage may have stopped.
+    """A thread-safe cache of the database's pod names. Iterating never calls the API server, which may be down.
 
     Args:
         plan: supplies the names SERVICE-ORDINAL until pods have been listed.
@@ -29,17 +29,17 @@ class MemberCache:
         return (member for region in self._listed for member in self.of(region))
 
     def of(self, region: str) -> tuple[PlannedMember, ...]:
-        """Return a region's members."""
+        """Return a region's database pods, under their last listed names or else their planned ones."""
         return region_members(self._database, region, self._listed[region])
 
     @property
     def pods(self) -> tuple[tuple[str, str], ...]:
-        """(region, name) of all members and of any further listed pods."""
+        """The sorted (region, pod name) of all database members, and of any further database pods that were listed."""
         listed = {(region, pod) for region, pods in self._listed.items() for pod in pods}
         return tuple(sorted(listed | {(member.region, member.pod) for member in self}))
 
     def refresh(self) -> None:
-        """List the pods of all regions. Raises ProbeError."""
+        """Update the cached pod names of all regions from the API servers. Raises ProbeError."""
         map_concurrently(self._refresh, tuple(self._listed))
 
     def refresh_in_background(self, region: str) -> None:
@@ -54,7 +54,7 @@ class MemberCache:
             thread.start()
 
     def incomplete_reason(self) -> str:
-        """Refresh, and return why a region has fewer members than planned, or ""."""
+        """List the pods again, and return a message if that fails or a region has fewer than planned; otherwise ""."""
         try:
             self.refresh()
         except ProbeError as error:

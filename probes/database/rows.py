@@ -37,7 +37,7 @@ _WRITE_LARGE, _READ_LARGE = "INSERT INTO large_rows VALUES (%s, %s)", "SELECT co
 def probe_small_rows(
     regions: Sequence[str], sessions: Mapping[str, SqlSession], errors: MutableMapping[str, DatabaseError]
 ) -> Iterator[CrossRegionRead]:
-    """Yield one result per ordered pair of regions. `TABLES` must exist.
+    """Write a small row in each region, read it in all others, and yield each read's result. `TABLES` must exist.
 
     Args:
         regions: all region names.
@@ -82,7 +82,7 @@ def probe_large_rows(
     connect: Callable[[str], SqlSession],
     small: Sequence[CrossRegionRead],
 ) -> Iterator[CrossRegionRead]:
-    """Yield one result per writing region. `TABLES` must exist.
+    """Write a large row in each region, read it in the next one, and yield each read's result. `TABLES` must exist.
 
     Args:
         regions: all region names.
@@ -100,7 +100,7 @@ def probe_large_rows(
 
 
 def _repeat(first: CrossRegionRead, connect: Callable[[str], SqlSession]) -> CrossRegionRead:
-    """Probe a large row again, after a small one as the control. The sessions are new, as a timeout closes one."""
+    """Retry a failed write and read of a large row in new sessions, provided that a small control row succeeds."""
     pair = (first.written_in, first.read_in)
     with ExitStack() as stack:
         try:

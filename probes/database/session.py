@@ -82,7 +82,7 @@ class DeadlineConnection(psycopg.Connection[tuple[Any, ...]]):
     deadline: float = 0.0
 
     def wait(self, gen: PQGen[T], interval: float = INTERRUPT_INTERVAL_S, timeout: float | None = None) -> T:
-        """Wait until the deadline. Unlike psycopg, do not cancel the statement on KeyboardInterrupt."""
+        """Run a psycopg operation until it ends or `deadline` passes. Ctrl-C does not cancel it on the server."""
         remaining = max(0.0, self.deadline - time.monotonic())
         return waiting.wait(gen, self.pgconn.socket, interval=min(interval, INTERRUPT_INTERVAL_S), timeout=remaining)
 
@@ -216,9 +216,9 @@ class SqlSession:
         return names, rows
 
     def discard(self, text: str, *, within: timedelta) -> OperationResponse:
-        """Run a query and drop each row undecoded. Keep only the SQLSTATE of an error, whose text may hold data.
+        """Run a query and return only whether it succeeded, with any SQLSTATE. Rows and error texts may hold user data.
 
-        Raises psycopg.DataError.
+        A result of more than `MAX_CANARY_KIB`, a timeout or a broken connection is a failure that closes the session.
         """
         connection, code, size = self._connection, "", 0
         connection.deadline = time.monotonic() + within.total_seconds()
@@ -274,7 +274,7 @@ class SqlSession:
 
 
 class CanarySession:
-    """A `DatabaseSession` that runs one query of the user's.
+    """A read-only `DatabaseSession` in which every operation runs the same user-defined (canary) query.
 
     Raises:
         SessionError: the session could not be made read-only.
@@ -293,7 +293,7 @@ class CanarySession:
             raise SessionError(str(error), error.code) from error
 
     def run(self, act: OperationType, key: str, value: tuple[int, ...], *, within: timedelta) -> OperationResponse:
-        """Run the query, whatever the operation."""
+        """Run the canary's query and return whether it succeeded. `act`, `key` and `value` are ignored."""
         return self._session.discard(self._query, within=within)
 
     def close(self) -> None:
@@ -302,7 +302,7 @@ class CanarySession:
 
 
 def _describe_rows(names: list[str], rows: Rows) -> str:
-    """Return the shape of a result without its values: columns and their types differ between releases."""
+    """Describe a SQL result for the log by its row count, column names and types, without values; "ok" if empty."""
     if not rows:
         return "ok"
     columns = ", ".join(f"{name} {type(value).__name__}" for name, value in zip(names, rows[0], strict=True))

@@ -18,12 +18,12 @@ _NAME = re.compile(TEMPORARY_PREFIX + r"(\d{10})_[0-9a-f]{16}")
 
 
 def unique_name() -> str:
-    """Return meshproof_tmp_UNIXTIME_RANDOM."""
+    """Return a new name for a temporary SQL database: meshproof_tmp_UNIXTIME_RANDOM."""
     return f"{TEMPORARY_PREFIX}{int(time.time()):010}_{secrets.token_hex(8)}"
 
 
 def creating(name: str) -> AbstractContextManager[None]:
-    """Return the context for CREATE DATABASE. The summary of the run names the database unless `dropped` follows."""
+    """Return a context manager for CREATE DATABASE. The run reports the database as left behind until `dropped`."""
     return resources.creating(resources.SqlDatabase(name), is_refusal=_is_refusal)
 
 
@@ -37,11 +37,11 @@ def _is_refusal(error: BaseException) -> bool:
 
 
 def is_temporary(name: str) -> bool:
-    """Return whether `unique_name` generated the name."""
+    """Return whether a SQL database's name has the form of meshproof's temporary databases."""
     return bool(_NAME.fullmatch(name))
 
 
 def is_abandoned(name: str) -> bool:
-    """Return whether `unique_name` generated the name more than `MAX_AGE` ago."""
+    """Return whether a SQL database's name is that of a temporary one created more than `MAX_AGE` ago."""
     match = _NAME.fullmatch(name)
     return match is not None and time.time() - int(match[1]) > MAX_AGE.total_seconds()

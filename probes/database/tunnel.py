@@ -115,7 +115,7 @@ class Tunnels:
         return next(filter(None, (tunnel.check() for tunnel in self._tunnels.values())), "")
 
     def responds(self, region: str) -> bool:
-        """Return whether the region's relay answers now. This control needs nothing of the database."""
+        """Return whether the relay in the region's probe pod answers now. The database is not contacted."""
         with self._lock:
             tunnel = self._tunnel(region)
             tunnel.forward(CONTROL)
@@ -160,13 +160,13 @@ class _Tunnel(threading.Thread):
         return LOOPBACK, int(self._listeners[target].getsockname()[1])
 
     def use(self, pods: list[ProbePod]) -> None:
-        """Replace the pods. The stream to a pod whose node has failed would not end by itself."""
+        """Relay through these pods from now on, and abort the exec stream if its pod is not among them."""
         self._pods = deque(pods)
         if (stream := self._stream) and self._relay_pod not in pods:
             stream.abort()
 
     def check(self) -> str:
-        """Return this tunnel's failure, or ""."""
+        """Return the error if this tunnel has ever failed or does not respond now; otherwise ""."""
         if not self._failure:
             self.responds()
         return self._failure and f"the tunnel to {self._region} failed: {self._failure}"

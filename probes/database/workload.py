@@ -31,7 +31,7 @@ Rows: TypeAlias = list[tuple[Any, ...]]
 
 
 def bind(act: OperationType, key: str, value: tuple[int, ...]) -> tuple[int | str, ...]:
-    """Return the parameters of an operation's statement."""
+    """Return the SQL parameters for a workload operation, in the order of its statement in `STATEMENTS`."""
     if act is OperationType.COMPARE_AND_SET:
         old, new = value
         return new, key, old

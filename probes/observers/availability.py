@@ -14,7 +14,7 @@ ENDPOINT_DELAY = timedelta(seconds=5)
 
 
 def observe_down(clusters: Clusters, part: Part) -> tuple[Down, ...]:
-    """Return the pods of a part that are not Ready, and its workloads that have none, in all regions."""
+    """Return the unready pods, and the workloads without pods, of a `part` (such as CNI or DNS) in all regions."""
     plan = clusters.fleet.plan
     by_region = clusters.observe_regions(lambda cluster: find_down(cluster, plan, part), [], "pods")
     earliest = clusters.created - ENDPOINT_DELAY
@@ -30,7 +30,7 @@ def _began_after(down: Down, time: datetime) -> bool:
 
 
 def describe_down(clusters: Clusters) -> list[str]:
-    """Return one line for each workload and state. The pods of a node that is down are left to that node's line."""
+    """Return a line of text per region, workload and state for pods that are down, except those on a failed node."""
     found = (down for part in Part for down in observe_down(clusters, part))
     groups = grouped(((down.region, down.workload, down.problem.state), down) for down in found)
     lines = []
@@ -42,6 +42,6 @@ def describe_down(clusters: Clusters) -> list[str]:
 
 
 def down_rules(resource: str, namespace: str, name: str) -> tuple[RbacRule, ...]:
-    """Return the optional permissions with which `observe_down` explains the state of one workload."""
+    """Return the optional RBAC rules to read a workload and its events, which explain why it has no pods."""
     purpose = f"to say why {name} has no pods"
     return RbacRule("get", "apps", resource, namespace, purpose, name, optional=True), events_rule(namespace)

@@ -61,7 +61,7 @@ GLOBAL_SERVICE_KINDS: Mapping[Cni, GlobalServiceKind] = {Cni.CALICO_BGP: FEDERAT
 
 
 def _by_cni(clusters: Clusters, *observers: Callable[[Clusters, ProbeSet], F]) -> Callable[[Clusters, ProbeSet], F]:
-    """Choose among the observers for Calico, Cilium and native routing."""
+    """Return the observer for the plan's CNI. `observers` are for Calico, Cilium and native routing, in that order."""
     return observers[(Cni.CALICO_BGP, Cni.CILIUM_CLUSTERMESH, Cni.NATIVE).index(clusters.fleet.plan.cni)]
 
 

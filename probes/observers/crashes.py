@@ -48,7 +48,7 @@ def observe_crashes(clusters: Clusters, _probe_set: ProbeSet) -> Crashes:
 
 
 def follow_pods(states: Iterable[KubeObject], plan: Plan, region: str, start: datetime) -> Iterator[PodCrashes]:
-    """Yield the pods of the database and the CNI, given their successive states in a run that began at `start`."""
+    """Yield each database and CNI pod's recent crashes, from successive Pod objects of a run that began at `start`."""
     by_pod = grouped(
         ((pod["metadata"]["name"], purpose, pod["metadata"].get("uid")), pod)
         for pod in states
@@ -72,7 +72,7 @@ def _recent_crashes(history: Iterable[KubeObject], start: datetime) -> tuple[Cra
 
 
 def purpose_of(pod: KubeObject, plan: Plan, region: str) -> PodPurpose | None:
-    """Classify a pod whose crash is a finding. Return None for any other."""
+    """Return whether a pod belongs to the database or to the CNI, so that its crash is a finding; None for others."""
     metadata = pod["metadata"]
     if OWNED in (metadata.get("labels") or {}):
         return None

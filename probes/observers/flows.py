@@ -86,7 +86,7 @@ def observe_flows(clusters: Clusters, probe_set: ProbeSet) -> Flows:
 
 @dataclass(frozen=True)
 class _Target:
-    """An address to connect to. See `FlowAttempt.frontend`."""
+    """An address and port to probe for a flow. `frontend` marks a ClusterIP whose backends are probed as well."""
 
     participant: Participant
     port: int
@@ -105,7 +105,7 @@ class _Sources:
 
 
 class FlowProber:
-    """Probes the flows of a mesh's plan once.
+    """A single-use prober of the flows that the environment file declares, with their positive controls.
 
     Args:
         clusters: the clusters.
@@ -122,12 +122,12 @@ class FlowProber:
         self._listed = dict(clusters.each(lists, lambda key: key[0], lambda api, key: api.items(f"/api/v1/{key[1]}")))
 
     def run(self, settle: timedelta) -> Flows:
-        """Send all probes, after waiting at most `settle` for the open flows of test pods. Raises ProbeError."""
+        """Probe all declared flows, after waiting up to `settle` for new test pods to get access. Raises ProbeError."""
         with ExitStack() as cleanup:
             return self.probe(settle, cleanup)
 
     def sender(self, participant: int) -> ProbePod:
-        """Return the pod that has sent the trials of a source, which is an index into `Flows.participants`."""
+        """Return the probe pod that sends for a participant, which is given as an index into `Flows.participants`."""
         pod = self._endpoints[participant].pod
         assert pod is not None
         return pod
@@ -154,7 +154,7 @@ class FlowProber:
         return Flows(batch.participants(self._endpoints), tuple(trials), attempts, routes, unprobed, gaps)
 
     def _senders(self, cleanup: ExitStack) -> Iterator[tuple[DeclaredFlow, FlowAttempt]]:
-        """Yield an attempt without a target for each pod that sends a flow, and each workload that it represents."""
+        """Yield (flow, attempt without a target) for each source of each flow, starting test pods as needed."""
         all_sources = list(self._sample_sources())
         probes = self._probes_on({node for sources in all_sources for node in self._sending_nodes(sources)})
         missing: dict[tuple[PolicyRole | None, str], list[_Sources]] = {}
@@ -186,13 +186,13 @@ class FlowProber:
                     yield _Sources(flow, region, role, sample, running=len(running))
 
     def _sending_nodes(self, sources: _Sources) -> list[NodeKey]:
-        """Return the nodes that need a probe pod: those of the pods to enter, or else any one of the region."""
+        """Return the nodes that need a probe pod to send a flow: those of its source pods, or else "" for any node."""
         if sources.sample and Capability.WORKLOAD_PROBES in self._clusters.fleet.effective_capabilities:
             return [(sources.region, pod.node) for pod in sources.sample[:PODS_PER_ROLE]]
         return [(sources.region, "")]
 
     def _from_real_pods(self, sources: _Sources, probes: ProbeSet) -> list[FlowAttempt]:
-        """Return an attempt for each pod of the sample; none if no pod can be entered."""
+        """Return an attempt for each sampled source pod, to be sent from real pods; [] if none can be entered."""
         senders: dict[Participant, int] = {}
         for pod in sources.sample:
             if len(senders) < PODS_PER_ROLE and (host := probes.entering(sources.region, pod.node)):
@@ -211,7 +211,7 @@ class FlowProber:
         ]
 
     def _from_test_pod(self, sources: _Sources, sender: Participant, pod: ProbePod) -> list[FlowAttempt]:
-        """Return an attempt for each pod of the sample or, if there is none, one for the role itself."""
+        """Return attempts in which the test `pod` stands in for each sampled source pod, or for a role without pods."""
         flow, role = sources.flow, sources.role
         if originals := [self._add(original) for original in sources.sample]:
             return [FlowAttempt(flow.name, self._add(sender, pod), original) for original in originals]
@@ -225,7 +225,7 @@ class FlowProber:
     def _find_or_start_sender(
         self, role: PolicyRole | None, region: str, probes: ProbeSet, cleanup: ExitStack
     ) -> tuple[Participant, ProbePod]:
-        """Return a probe pod that has the role or no role, or else start a test pod. Raises ProbeError."""
+        """Return a sender with `role` (None: without one): a probe pod or a new test pod. Raises ProbeError."""
         fleet = self._clusters.fleet
         name, nodes = role.name if role else "", test_pods.pick_nodes(probes, region)
         if not nodes:
@@ -291,7 +291,7 @@ class FlowProber:
         return {region: self._running(region, role) for region in regions}
 
     def _targets_at(self, flow: DeclaredFlow, home: str, address: IPv4Address) -> list[_Target] | str:
-        """Identify an address as that of a Service, a pod or another host."""
+        """Return the targets of a flow to an IP address (Service, pod or outside host), or why there are none."""
         for region in (self._plan.region(home), *self._plan.others(home)):
             if address in region.service_cidr and (region.name == home or self._plan.services_routed):
                 for service in self._list(region.name, "services"):
@@ -304,7 +304,7 @@ class FlowProber:
         return [_Target(Participant("", PeerKind.OUTSIDE, flow.target, address), flow.port)]
 
     def _service_targets(self, flow: DeclaredFlow, home: str, region: str, service: KubeObject) -> list[_Target] | str:
-        """Return the ClusterIP, if the source can use it, and some backends, which show where a failure is."""
+        """Return a Service's ClusterIP, if `home` can reach it, and some backends as targets, or why there are none."""
         spec, name = service["spec"], _name(service)
         if spec.get("externalName"):
             raise ProbeError(f"Service {name} is an alias: declare the flow to {spec['externalName']}")
@@ -338,7 +338,7 @@ class FlowProber:
         ]
 
     def _sample_targets(self, flow: DeclaredFlow, home: str, region: str, pods: list[KubeObject]) -> list[KubeObject]:
-        """Return the pods to probe, and record what that leaves out. Raises ProbeError."""
+        """Return a sample of a flow's target pods, and record the others as not probed. Raises ProbeError."""
         sample = _sample(pods, TARGET_PODS)
         if omitted := len(pods) - len(sample):
             self._unprobed.add((flow.name, home, f"{omitted} of {len(pods)} target pods in {region}"))
@@ -347,7 +347,7 @@ class FlowProber:
         return sample
 
     def _resolve(self, source: FlowEndpoint, namespace: str, name: str) -> list[IPv4Address] | str:
-        """Ask cluster DNS from a pod, with the search list of `dnsPolicy: ClusterFirst`. Raises ProbeError."""
+        """Resolve a name from the `source` pod, with its search list. Return the IPv4 addresses, or why it failed."""
         assert source.pod is not None
         region = self._plan.region(source.pod.region)
         domain = region.cluster_domain
@@ -369,7 +369,7 @@ class FlowProber:
     def _expand(
         self, flow: DeclaredFlow, sender: FlowAttempt, found: list[_Target] | str | ProbeError, probes: ProbeSet
     ) -> Iterator[FlowAttempt]:
-        """Plan the probes of one pod, and yield its attempt for each target."""
+        """Plan the probes and controls from a flow's source to each target `found`, and yield an attempt per target."""
         source, here = sender.source, self._node(sender.source)
         if isinstance(found, ProbeError):
             self._gap(flow, here[0], found)
@@ -412,7 +412,7 @@ class FlowProber:
     def _count_losses(
         self, planned: Sequence[tuple[DeclaredFlow, FlowAttempt]], trials: Sequence[FlowTrial]
     ) -> Iterator[FlowAttempt]:
-        """Yield the attempts, with further handshakes of the open TCP flows. Retransmission hides loss in one."""
+        """Yield the attempts, adding to each open TCP flow how many of several extra handshakes went unanswered."""
         indexes = {probe.trial for flow, probe in planned if flow.protocol == "tcp" and not flow.closed}
         by_source = grouped(
             (trial.source, index)
@@ -466,7 +466,7 @@ class FlowProber:
         return {index: column(batch, "outcome") for index, batch in zip(trials, result["batches"], strict=True)}
 
     def _routes(self, probes: ProbeSet, trials: Sequence[FlowTrial]) -> tuple[NodeRoute, ...]:
-        """Look up the routes at both ends. They only explain a failure, so one that cannot be read is left out."""
+        """Return the kernel routes on the source and target nodes of failed `trials`, omitting unreadable ones."""
         hosts = {(pod.region, pod.node): pod for pod in probes.on_hosts()}
 
         def look_up(cluster: Cluster, path: tuple[int, int, int]) -> NodeRoute:
@@ -504,7 +504,7 @@ class FlowProber:
         return {self._add(probe_participant(self._clusters.fleet, pod, probes), pod): pod for pod in pods}
 
     def _add(self, participant: Participant, pod: ProbePod | None = None) -> int:
-        """Return the index of an endpoint. A target without an agent may be a DNS server, and needs a name to query."""
+        """Register a participant as a source or target of probes, unless it is known, and return its index."""
         identity = (
             pod.identity if pod else self._plan.region(participant.region or self._clusters.regions[0]).api_service_name
         )
@@ -525,7 +525,7 @@ class FlowProber:
 
 
 def probe_participant(fleet: Fleet, pod: ProbePod, probes: ProbeSet) -> Participant:
-    """Return a ready probe pod as network policy sees it."""
+    """Convert a ready probe pod to a `Participant`, with the role, namespace and labels that policies can select."""
     assert pod.address is not None
     role = CLIENT if client_role(fleet) and pod in probes.clients() else ""
     kind = PeerKind.NODE if pod.on_host else PeerKind.ROLE if role else PeerKind.NO_ROLE
@@ -551,7 +551,7 @@ def _in_pod_network(pod: KubeObject) -> bool:
 
 
 def _sample(pods: Sequence[KubeObject], count: int) -> list[KubeObject]:
-    """Return the first pods, and one of each further workload. Raises ProbeError if none of the pods can be probed."""
+    """Return the first `count` pods in the pod network, plus one per other workload. Raises ProbeError if none is."""
     sample: list[KubeObject] = []
     workloads = set()
     for pod in filter(_in_pod_network, pods):

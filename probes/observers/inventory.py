@@ -39,7 +39,7 @@ _RULES = [RbacRule("list", "", kind, None, "for the inventory") for kind in ("no
 
 @observer("inventory", phase=Phase.SNAPSHOT, needs=(), rbac=_RULES, depends_on=Dependency.NETWORK)
 def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
-    """List the objects of all regions. A failed request becomes a gap for that region and resource."""
+    """List the nodes, pods and Services of all regions. A failed request is a gap for that region and resource."""
     gaps: list[Gap] = []
     objects: dict[tuple[str, str], list[KubeObject]] = {}
     requests = [(region, collection) for region in clusters.regions for collection in COLLECTIONS]
@@ -125,7 +125,7 @@ def _select_nodes(
 
 
 def _is_accounted_for(node: Node, reason: str | None) -> bool:
-    """Return whether the `exclusion_reason` of a node makes its problem no fault."""
+    """Return whether a node's problem is expected, and thus no fault, given the `reason` why the node is excluded."""
     if reason == AUTOSCALING:
         return not (node.ready or node.needed_because)
     return reason not in (None, CORDONED)

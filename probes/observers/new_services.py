@@ -42,7 +42,7 @@ NAMED_PORTS = 16
 
 @dataclass(frozen=True)
 class Attempt:
-    """How the request for the new Service failed, and how its control did; "" for a success."""
+    """The errors of one request for a newly created Service and of its control request; "" for a success."""
 
     failure: str
     control_failure: str
@@ -50,7 +50,7 @@ class Attempt:
 
 @dataclass
 class Follower:
-    """A node or a DNS pod that is being polled. `ask` takes the number of the attempt, and raises ProbeError."""
+    """A node or DNS pod that is polled until it knows a new Service. `ask` makes attempt number N."""
 
     state: ServicePropagation
     ask: Callable[[int], Attempt]
@@ -59,7 +59,7 @@ class Follower:
     error: ProbeError | None = None
 
     def advance(self, created: float, budget: timedelta) -> bool:
-        """Make one attempt, and return whether it was the last. `created` is a time of `time.monotonic`."""
+        """Ask for the new Service once, and return whether polling is over. `created` is from `time.monotonic`."""
         age = time.monotonic() - created  # read first: a slow runner must not make an early failure look late
         try:
             attempt = self.ask(self.attempts)
@@ -80,7 +80,7 @@ Propagation = tuple[list[ServicePropagation], list[Gap]]
 
 
 def service_rules(scope: RbacScope) -> list[RbacRule]:
-    """Return the permission to create the Services."""
+    """Return the optional RBAC rule to create test Services in the probe namespace."""
     purpose = "to test that every node and DNS server learns a new Service"
     return [RbacRule("create", "", "services", scope.fleet.probe_namespace, purpose, optional=True)]
 
@@ -112,7 +112,7 @@ def follow_cluster_ip(cluster: Cluster, plan: Plan, probe_set: ProbeSet) -> Prop
 def follow_name(
     cluster: Cluster, plan: Plan, probe_set: ProbeSet, servers: Sequence[DnsServer], port: int
 ) -> Propagation:
-    """Create a headless Service, and ask each server for it on `port`. Raises ProbeError if it cannot be created.
+    """Create a headless Service, and poll each DNS server until it resolves it. Raises ProbeError if creation fails.
 
     Like the name of a database pod, it has records only at a server that follows both Services and EndpointSlices.
     """
@@ -134,7 +134,7 @@ def follow_name(
 
 
 def follow(followers: Sequence[Follower], budget: timedelta) -> Propagation:
-    """Poll each follower until it knows the Service, has exceeded the budget, or keeps failing its control."""
+    """Poll each node or DNS pod until it knows the new Service, exceeds the budget, or keeps failing its control."""
     advance = partial(Follower.advance, created=time.monotonic(), budget=budget)
     pending = list(followers)
 
@@ -155,7 +155,7 @@ def follow(followers: Sequence[Follower], budget: timedelta) -> Propagation:
 def _check_endpoint_slice(
     cluster: Cluster, service: KubeObject, results: list[ServicePropagation]
 ) -> list[ServicePropagation]:
-    """Set `lacks_endpoint_slice` if no follower has learnt the Service, and there was nothing to learn."""
+    """Return `results`, with `lacks_endpoint_slice` set if all of them failed and the Service has no EndpointSlice."""
     if not all(result.failure for result in results):
         return results
     try:
@@ -197,7 +197,7 @@ def _connect(cluster: Cluster, pod: ProbePod, address: str, backends: Sequence[P
 def _query(
     cluster: Cluster, pod: ProbePod, server: tuple[IPv4Address | None, int], name: str, old_name: str, number: int
 ) -> Attempt:
-    """Ask a server for the new name and, as the control, for an old one."""
+    """Ask a DNS server for a new Service's A and SRV records and, as the control, for the existing `old_name`."""
     address, port = server
     questions = ((name, "A"), (f"_p{number % NAMED_PORTS}._tcp.{name}", "SRV"), (old_name, "A"))
     queries = [(str(address), port, owner, kind, "udp") for owner, kind in questions]

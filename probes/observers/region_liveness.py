@@ -39,7 +39,7 @@ Replies = Mapping[tuple[str, str], bool | None]
 
 
 def ask_other_regions(clusters: Clusters, probe_set: ProbeSet, region: str) -> UnreachableCluster:
-    """Probe a region from one pod of each other. A region whose probes cannot be sent is no evidence."""
+    """Probe a region's nodes, pods, Services, DNS and database from the other regions, and return which answer."""
     sources = {pod.region: pod for pod in reversed(probe_set.on_pods()) if pod.region != region}
 
     def ask(cluster: Cluster, source: str) -> Replies:
@@ -50,7 +50,7 @@ def ask_other_regions(clusters: Clusters, probe_set: ProbeSet, region: str) -> U
 
 
 def judge_replies(region: str, by_source: Mapping[str, Replies]) -> UnreachableCluster:
-    """Return what the replies to each source region show. The only remaining region is its own control."""
+    """Return which parts of `region` (nodes, DNS and so on) answered other regions, and which were provably silent."""
     answering: set[str] = set()
     silent: set[str] = set()
     sources: set[str] = set()
@@ -79,7 +79,7 @@ def _is_silent(replies: Replies, region: str, part: str, controls: Collection[st
 
 @dataclass(frozen=True)
 class _Prober:
-    """The probes of one pod. Each returns a value of `Replies`, or raises ProbeError."""
+    """A pod's liveness probes of regions. Each returns whether a part answered, or None if it could not be asked."""
 
     fleet: Fleet
     cluster: Cluster

@@ -42,9 +42,9 @@ QUERY_FORMS = {"A": ("A", False), "A with EDNS": ("A", True), "AAAA": ("AAAA", T
 
 @dataclass(frozen=True)
 class ServicePath:
-    """What to sample: the agent's kind of `batch`, and for DNS a `name`, in which "*" stands for a random label.
+    """A path from a node to a Service or one of its backends, to be sampled with repeated DNS or TCP requests.
 
-    `node_paths` are those that a request may take.
+    `batch` is the probe kind. "*" in a DNS `name` is a random label. `node_paths` are the node pairs it may cross.
     """
 
     sample: ServiceSample
@@ -58,7 +58,7 @@ class ServicePath:
 def sample_services(
     clusters: Clusters, pods: Iterable[ProbePod], paths: Iterable[ServicePath]
 ) -> tuple[tuple[ServiceSample, ...], list[Gap]]:
-    """Sample the paths from one probe pod per node. Errors and dead paths become gaps of the part "samples"."""
+    """Send repeated requests on each path from its node's probe pod. Return the samples, and gaps for the rest."""
     planned = grouped((path.node_paths.isdisjoint(clusters.dead_paths), path) for path in dict.fromkeys(paths))
     batch: Batch[ServicePath, ServiceSample] = clusters.measurements.begin(
         planned.get(True, ()),
@@ -93,7 +93,7 @@ def _not_sampled(sample: ServiceSample) -> Gap:
 def sample_paths(
     agent: Callable[[Operation[ProbeResult]], ProbeResult], paths: Sequence[ServicePath]
 ) -> list[ServiceSample]:
-    """Sample each path of one node and, after a failure, again. Raises ProbeError.
+    """Send repeated requests on each of a node's paths, and a second round on those that fail. Raises ProbeError.
 
     The second round has twice the flows, and waits twice as long, to tell a lost request from a busy server.
     """
@@ -123,7 +123,7 @@ def _batch(path: ServicePath, timeout: float) -> BatchSpec:
 
 
 def _errors(path: ServicePath, result: BatchResult) -> list[tuple[str, str]]:
-    """Return the form of each request that was sent, and its error or ""."""
+    """Return (DNS query form such as "AAAA", error) for each request sent; "" for no form or no error."""
     forms = cycle(QUERY_FORMS if path.batch == "dns-udp" else [""])
     errors = []
     columns = column(result, "outcome"), column(result, "answer"), column(result, "syn_lost")
@@ -140,7 +140,7 @@ def _errors(path: ServicePath, result: BatchResult) -> list[tuple[str, str]]:
 
 
 def _summarize(errors: Sequence[tuple[str, str]]) -> str:
-    """Return one of the errors, or "". Add the form of query if that one always failed, and the others never."""
+    """Return one of the requests' errors, or "". Name a DNS query form if it always failed while others never did."""
     error = max(error for _, error in errors)
     failing = {form for form, error in errors if error}
     working = {form for form, error in errors if not error}

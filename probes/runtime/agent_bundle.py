@@ -63,7 +63,7 @@ def agent_modules(entry: str = AGENT) -> dict[str, str]:
 
 
 def agent_program(entry: str = AGENT) -> bytes:
-    """Return the input of `BOOT`: magic number, compressed bytecode and compressed source, each length-prefixed."""
+    """Return the bytes that make `BOOT` run the module `entry` in a pod: its compressed bytecode and source."""
     with _COMPILE_LOCK:
         return _compile_program(entry)
 

@@ -150,14 +150,14 @@ def run_probe(
 def run_operation(
     cluster: CommandExecutor, pod: ProbePod, operation: Operation[Result], *, within: timedelta | None = None
 ) -> Result:
-    """Return the result of one operation. Raises ProbeError as `run_probe`, or if the operation fails."""
+    """Run one agent operation in a probe pod, with a positive control, and return its result. Raises ProbeError."""
     return cast(Result, _checked(pod, run_probe(cluster, pod, [operation], within=within)))
 
 
 def run_without_control(
     cluster: CommandExecutor, pod: ProbePod, operation: Operation[Result], *, within: timedelta | None = None
 ) -> Result:
-    """Return the result of an operation that needs no positive control, or starts the listeners. Raises ProbeError."""
+    """Run one agent operation in a probe pod, without a positive control, and return its result. Raises ProbeError."""
     return cast(
         Result, _checked(pod, run_agent(cluster, pod.namespace, pod.name, [operation], within=within, enter=pod.enters))
     )

@@ -105,7 +105,7 @@ class Clusters:
         self.transfer_rate = TrafficLimit(TRANSFER_RATE, self._cancelled.wait)
 
     def with_measurements(self, measurements: MeasurementCache) -> Self:
-        """Return the same clients for the observer of one family. Other users, such as outages, get no kept result."""
+        """Return a copy that shares these clients but has its own cache of measurements, for one observer."""
         clusters = copy(self)
         clusters.measurements = measurements
         return clusters
@@ -122,7 +122,7 @@ class Clusters:
 
     @property
     def unreachable(self) -> tuple[UnreachableCluster, ...]:
-        """The clusters whose clients raise `ClusterUnreachable` at once. `lost_regions` answer no probe either."""
+        """The clusters that the run has given up on. Requests to them raise `ClusterUnreachable` at once."""
         return self.read_unreachable() or self.fleet.unreachable
 
     @property
@@ -186,13 +186,13 @@ class Clusters:
     def each_agent(
         self, pods: Iterable[ProbePod], task: Callable[[Cluster, ProbePod], R]
     ) -> list[tuple[ProbePod, R | ProbeError]]:
-        """Run a task for each pod, as `each` does. It must only use the pod's agent, and load no shared server."""
+        """Run a task per pod, many at once; return (pod, result or ProbeError). It must load no shared server."""
         return self.each(pods, lambda pod: pod.region, task, limit=MAX_ACTIVE_AGENTS)
 
     def each_client(
         self, pods: Iterable[ProbePod], task: Callable[[Cluster, ProbePod], R]
     ) -> list[tuple[ProbePod, R | ProbeError]]:
-        """Run a task that loads shared servers for each pod, as `each` does. They start at `CLIENTS_PER_SECOND`."""
+        """Run a task per pod, starting `CLIENTS_PER_SECOND` per region; return (pod, result or ProbeError)."""
         turns = {region: TokenBucket(CLIENTS_PER_SECOND, burst=MAX_CONCURRENT_EXECS) for region in self.regions}
 
         def in_turn(cluster: Cluster, pod: ProbePod) -> R:
@@ -202,11 +202,11 @@ class Clusters:
         return self.each_agent(pods, in_turn)
 
     def each_region(self, task: Callable[[Cluster], R]) -> list[tuple[str, R | ProbeError]]:
-        """Run a task once per cluster, as `each` does."""
+        """Run a task once per cluster, concurrently, and return (region, result or ProbeError) for each."""
         return self.each(self.regions, lambda region: region, lambda cluster, _region: task(cluster))
 
     def each_reachable(self, task: Callable[[Cluster], R]) -> list[tuple[str, R | ProbeError]]:
-        """Run a task once per cluster, for setup or cleanup. An `unreachable` one has no result, not an error."""
+        """Run a task once per cluster, and return (region, result or ProbeError), omitting unreachable clusters."""
         return [(region, result) for region, result in self.each_region(task) if region in self.reachable_regions]
 
     def observe_regions(

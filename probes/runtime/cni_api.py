@@ -119,7 +119,7 @@ def cilium_namespace(cluster: Cluster) -> str:
 
 
 def namespace_of_agents(cluster: Cluster, pods: Iterable[KubeObject]) -> str:
-    """Return the namespace of the agents among labelled pods. Any tenant can copy the label, but not hostNetwork.
+    """Return the namespace of the Cilium agents, which are those of `pods` with hostNetwork; the default if none.
 
     Among several, `cni.namespace` is preferred, and then the default.
     """

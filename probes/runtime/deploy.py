@@ -184,7 +184,7 @@ def wait_ready(
     within: timedelta = POD_READY_TIMEOUT,
     on_started: StartHandler = lambda _pod: None,
 ) -> ProbeSet:
-    """Start a set's probe pods as `start_pods` does, and return the set. If all are ready, none is started.
+    """Wait for a set's probe pods to run, start their listeners, and return the set with the ready pods.
 
     Raises:
         ProbeError: no pod became ready in time, and the state of the nodes does not account for that.
@@ -225,7 +225,7 @@ def start_pods(
 def with_outcomes(
     probe_set: ProbeSet, ready: Mapping[str, ProbePod], failed: Mapping[ProbePod, ProbeError]
 ) -> ProbeSet:
-    """Return the set with only its `ready` pods, keyed by identity. A `failed` pod adds a gap or an unprobed node."""
+    """Return the probe set with only the `ready` pods, and a gap or an unprobed node for each `failed` one."""
     faulty = _faulty_nodes(failed, ready.values())
     gaps = (*probe_set.gaps, *(_pod_gap(pod, error) for pod, error in failed.items() if pod.node_key not in faulty))
     pods = tuple(ready[pod.identity] for pod in probe_set.pods if pod.identity in ready and pod.node_key not in faulty)
@@ -234,7 +234,7 @@ def with_outcomes(
 
 
 def _faulty_nodes(failed: Mapping[ProbePod, ProbeError], ready: Iterable[ProbePod]) -> dict[NodeKey, UnprobedNode]:
-    """Attribute a failure to its node, unless no pod of the same kind runs anywhere and a setting can be the cause."""
+    """Return the nodes that are to blame for a probe pod not starting, as opposed to a setting in `probes`."""
     working_kinds = {(pod.on_host, pod.client_only) for pod in ready}
     nodes: dict[NodeKey, UnprobedNode] = {}
     for pod, error in failed.items():
@@ -245,7 +245,7 @@ def _faulty_nodes(failed: Mapping[ProbePod, ProbeError], ready: Iterable[ProbePo
 
 
 def _with_region_gaps(probe_set: ProbeSet) -> ProbeSet:
-    """Add a gap for each region that has only unprobed nodes, because no other node answers for them."""
+    """Return the probe set with a gap added for each region in which no node has a working probe pod."""
     covered = {pod.region for pod in probe_set.pods} | {gap.region for gap in probe_set.gaps}
     first = {node.region: node for node in reversed(probe_set.unprobed) if node.region not in covered}
     gaps = tuple(Gap(region, "probe pods", str(node)) for region, node in first.items())
@@ -260,7 +260,7 @@ def _pod_gap(pod: ProbePod, error: ProbeError) -> Gap:
 
 
 def restore(clusters: Clusters, probe_set: ProbeSet) -> ProbeSet:
-    """Refresh the pods' addresses and restart their listeners after a node reboot.
+    """Return the probe set with current pod addresses and restarted listeners, for use after a node reboot.
 
     A pod that does not recover is left out. Raises ProbeError as `wait_ready`.
     """
@@ -430,7 +430,7 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str, ttl: timed
 
 @dataclass(frozen=True)
 class PreparedCluster:
-    """The nodes that get probe pods, those that are not Ready, and `nodes_to_enter`."""
+    """A cluster's nodes for probing: those that get probe pods, the unready ones, and those with pods to enter."""
 
     nodes: tuple[str, ...]
     unready: tuple[UnprobedNode, ...]
@@ -438,7 +438,7 @@ class PreparedCluster:
 
 
 def prepare_cluster(fleet: Fleet, cluster: Cluster, needed: Callable[[], Collection[str]]) -> PreparedCluster:
-    """Select the nodes, and create the probe namespace if necessary. Raises ProbeError.
+    """Select the nodes that get probe pods, and create the probe namespace if necessary. Raises ProbeError.
 
     A cordoned node is selected only if `needed` returns its name, or if the cluster has no other.
     """
@@ -470,7 +470,7 @@ def _needed_nodes(fleet: Fleet, cluster: Cluster) -> set[str]:
 
 
 def _cordoned_node(cluster: Cluster, name: str) -> KubeObject | None:
-    """Return the node if it is cordoned. The selector bypasses the view, which may not have the cordon yet."""
+    """Return the current Node object, bypassing the cache, if the node is cordoned; otherwise None."""
     nodes = cluster.items("/api/v1/nodes", fieldSelector=f"metadata.name={name}")
     return next((node for node in nodes if node["metadata"]["name"] == name and is_cordoned(node)), None)
 
@@ -490,7 +490,7 @@ def pods_for(fleet: Fleet, region: str, node: str, run: str, per_node: int, *, m
 
 
 def default_priority(fleet: Fleet, cluster: Cluster) -> KubeObject:
-    """Return the pod spec's field for the PriorityClass of `meshproof rbac`; {} without that. Raises ApiError."""
+    """Return {"priorityClassName": NAME} if the class from `meshproof rbac` exists and no other is set, or else {}."""
     if not fleet.pod_settings.priority_class:
         with suppress_status(HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):
             cluster.get(f"/apis/scheduling.k8s.io/v1/priorityclasses/{own_priority_class(fleet)}")
@@ -499,7 +499,7 @@ def default_priority(fleet: Fleet, cluster: Cluster) -> KubeObject:
 
 
 class PodBatch:
-    """Creates pods that belong to the run of a probe set, and looks up what they share only once. Thread-safe."""
+    """A thread-safe creator of a run's pods, which gives each the run's owner reference and PriorityClass."""
 
     def __init__(self, clusters: Clusters, probe_set: ProbeSet) -> None:
         self._clusters = clusters
@@ -652,7 +652,7 @@ def _follow_pods(
 
 
 def state_if_kubelet_is_silent(resource: KubeObject) -> "PodState":
-    """Return the state that a pod ends in if it has no further update and no event."""
+    """Return the startup state that a Pod would have at its timeout if its kubelet reported nothing further."""
     return _state_after(resource, (), waited=POD_READY_TIMEOUT, within=POD_READY_TIMEOUT)
 
 
@@ -712,7 +712,7 @@ class PodState:
         return self.problem is not None and self.problem.state is State.KUBELET_SILENT
 
     def omits_cause_of(self, earlier: "PodState") -> bool:
-        """Return whether this is the back-off after a failed pull, whose error older kubelets do not repeat."""
+        """Return whether this state is ImagePullBackOff after an `earlier` ErrImagePull, whose message says more."""
         return "ImagePullBackOff" in self.waiting and "ErrImagePull" in earlier.waiting
 
     def as_error(self) -> ProbeError:

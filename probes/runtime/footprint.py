@@ -18,7 +18,7 @@ _NODE_PORT_SERVICES, _NODE_PORTS = 2, 3
 
 
 def footprint(fleet: Fleet, region: str, nodes: int) -> dict[str, Counter[str]]:
-    """Return an estimate of the peak by namespace, and by the resource names of a ResourceQuota."""
+    """Estimate the most objects that a run has in a region at once, by namespace and ResourceQuota resource."""
     enabled, plan = fleet.effective_capabilities, fleet.plan
     usage: dict[str, Counter[str]] = {}
 

@@ -28,7 +28,7 @@ _NEXT_CHECK = (
 
 @contextmanager
 def watching_kubelet(cluster: Cluster, pod: ProbePod) -> Iterator[None]:
-    """Examine a pod's kubelet if the first command in the pod fails or takes long.
+    """Wrap the first command in a pod; if it fails or is slow, test whether the pod's kubelet is reachable.
 
     Raises:
         KubeletUnreachable: in place of that command's error. The cluster then has it in `unreachable_kubelets`.
@@ -62,12 +62,12 @@ def watching_kubelet(cluster: Cluster, pod: ProbePod) -> Iterator[None]:
 
 
 def suspect_kubelet(cluster: Cluster, pod: ProbePod) -> KubeletUnreachable | None:
-    """Return the error that a pod's kubelet will get if it stays as it is; None if a command runs in `GRACE_PERIOD`."""
+    """Try a command in a pod for at most `GRACE_PERIOD`; return an error if its kubelet seems unreachable."""
     return _ping_error(cluster, pod, min(cluster.policy.timeout, GRACE_PERIOD))
 
 
 def _unreachable(cluster: Cluster, pod: ProbePod) -> KubeletUnreachable | None:
-    """Return the error if no command runs, although the API server answers and the pod is Ready. Raises ApiError."""
+    """Return an error if a pod is Ready but no command can run in it, and otherwise None. Raises ApiError."""
     error = _ping_error(cluster, pod, cluster.policy.timeout)
     if not error or not is_ready(cluster.get(f"/api/v1/namespaces/{pod.namespace}/pods/{pod.name}")):
         return None
@@ -82,7 +82,7 @@ def _ping_error(cluster: Cluster, pod: ProbePod, within: timedelta) -> KubeletUn
 
 
 def _ping_failure(cluster: Cluster, pod: ProbePod, within: timedelta) -> str:
-    """Return why no command has run in that time; "" if one has, or if the error says nothing about the kubelet."""
+    """Return why a test command fails in a pod; "" if it runs, or if the error says nothing about the kubelet."""
     ping = partial(cluster.ping_kubelet, pod.namespace, pod.name, ["python3", "-V"], within=within)
     try:
         # A slow kubelet gets all the time, and one that refuses connections enough of it to restart.

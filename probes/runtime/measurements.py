@@ -16,7 +16,7 @@ Result = TypeVar("Result")
 
 @dataclass(frozen=True)
 class Measurement:
-    """Probes on one path, with their controls and retries.
+    """The identity of some probes on one path, under which their result is kept for a repeated observation.
 
     Attributes:
         key: what is sent, and between which pods. It is unique within one observation of a fact family.
@@ -29,7 +29,7 @@ class Measurement:
 
     @classmethod
     def between(cls, source: ProbePod, target: ProbePod, what: Hashable) -> Self:
-        """Return a measurement between two probe pods. With a successor of either, it is another one."""
+        """Return the measurement of `what` between two probe pods. Replacing either pod gives a different one."""
         return cls((what, source, target), source.node_key, target.node_key)
 
     @property
@@ -39,7 +39,7 @@ class Measurement:
 
 
 class Batch(Generic[Item, Result]):
-    """Measurements that are taken together, each for one item of the observer's choice.
+    """The items that an observer measures together, divided into those with a reusable result and the rest.
 
     Attributes:
         kept: the results of an earlier observation that still stand.
@@ -66,14 +66,14 @@ class Batch(Generic[Item, Result]):
                 self.pending.append(item)
 
     def record(self, results: Iterable[tuple[Item, Result]]) -> None:
-        """Add conclusive results. An item without one is measured again in every repetition."""
+        """Store the conclusive results of measured items. An item without one is measured in every repetition."""
         self._results.update(results)
         self._end = datetime.now(UTC)
 
     def standing(
         self, changes: Sequence[ClusterChange], dependency: Dependency
     ) -> Iterator[tuple[Measurement, Result]]:
-        """Yield the recorded results that passed, or that no change could excuse."""
+        """Yield the reusable results: those that passed, and those whose path no cluster change has affected."""
         causes = Observation(self._start, self._end, dependency).affected_by(changes)
         for item, result in self._results.items():
             measurement = self._describe(item)
@@ -95,7 +95,7 @@ class MeasurementCache:
         describe: Callable[[Item], Measurement],
         passed: Callable[[Result], bool] = lambda _result: False,
     ) -> Batch[Item, Result]:
-        """Start a batch, in any thread. Its functions are called only if the family is gathered again.
+        """Return a batch that divides `items` into those with a reusable result and those to measure. Thread-safe.
 
         Args:
             items: what the observer would measure.
@@ -108,6 +108,6 @@ class MeasurementCache:
         return batch
 
     def prepare_repetition(self, changes: Sequence[ClusterChange]) -> None:
-        """Decide which results stand. All are decided anew, because the API can report a change late."""
+        """Decide which recorded results the next observation can reuse, given all cluster changes so far."""
         if dependency := self._dependency:
             self._standing = dict(pair for batch in self._batches for pair in batch.standing(changes, dependency))

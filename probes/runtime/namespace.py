@@ -21,7 +21,7 @@ def read_namespace(cluster: Cluster, name: str) -> KubeObject:
 
 
 def is_owned(metadata: KubeObject) -> bool:
-    """Return whether a run created the object."""
+    """Return whether a Kubernetes object's metadata has the label that marks it as created by a run."""
     return (metadata.get("labels") or {}).get(OWNED) == "true"
 
 
@@ -70,7 +70,7 @@ def _has_unavailable_api(cluster: Cluster) -> bool:
 
 
 def release_namespace(cluster: Cluster, name: str) -> None:
-    """Delete the namespace if it is still temporary and all its pods are terminating. Raises ApiError.
+    """Delete a namespace if a run created it and it has no pods but terminating ones. Raises ApiError.
 
     While an aggregated API is unavailable, Kubernetes cannot finish the deletion, and the namespace would accept no
     pods. It is then left to a later run.

@@ -33,7 +33,7 @@ API_SERVER_PORTS = (443, 6443)
 
 @dataclass(frozen=True)
 class Destination:
-    """A port that may be outside the mesh. `address` is an IP or a CIDR, or "" if it is not known in advance."""
+    """A port that a run's pods connect to. `address` is an IP or a CIDR, or "" if it is not known in advance."""
 
     protocol: str
     port: int
@@ -41,13 +41,13 @@ class Destination:
 
     @property
     def cidrs(self) -> list[str]:
-        """The address as a CIDR; none for any address."""
+        """The destination's address as a list of one CIDR; empty if it may be any address."""
         return [str(ip_network(self.address))] if self.address else []
 
 
 @dataclass(frozen=True)
 class _Pods:
-    """The pods that have all of `labels` and none of `excluded`. The value None stands for any."""
+    """A pod selector: all of `labels` and none of `excluded`. A label value of None matches any value."""
 
     labels: Mapping[str, str | None]
     excluded: Mapping[str, str | None] = field(default_factory=dict)
@@ -55,7 +55,7 @@ class _Pods:
 
 @dataclass(frozen=True)
 class _Allowance:
-    """A policy of any engine: pods may exchange all traffic with `mesh` (CIDRs), and connect to `destinations`."""
+    """A CNI-neutral policy: `pods` may exchange all traffic with the `mesh` CIDRs, and reach `destinations`."""
 
     name: str
     namespace: str
@@ -77,7 +77,7 @@ def network_policies(
     api_servers: Sequence[Destination] = (),
     overriding: bool = False,
 ) -> list[KubeObject]:
-    """Return the policies for one region's cluster, which is not contacted. All are namespaced.
+    """Build the namespaced network policies that admit the traffic of a run's own pods in one region.
 
     Args:
         fleet: without the capability for probe pods, there are none.
@@ -143,7 +143,7 @@ def _allowances(fleet: Fleet, region: str, api_servers: Sequence[Destination]) -
 
 
 def _destinations(plan: Plan) -> Iterator[Destination]:
-    """Yield DNS, the egress target and external flow targets. DNS has no address, as only a Corefile has them."""
+    """Yield the destinations of probes outside the mesh: DNS (at any address), the egress target and flow targets."""
     yield Destination("UDP", DNS_PORT)
     yield Destination("TCP", DNS_PORT)
     if plan.egress:
@@ -155,7 +155,7 @@ def _destinations(plan: Plan) -> Iterator[Destination]:
 
 
 def _in_vpcs(plan: Plan, api_servers: Sequence[Destination]) -> Iterator[Destination]:
-    """Yield what may be at an unknown address beside the nodes: a load balancer for SQL, and the API server."""
+    """Yield the SQL port, and the API server's ports unless its endpoints are known, at each non-node VPC CIDR."""
     ports = [*([plan.database.sql_port] if plan.database else []), *([] if api_servers else API_SERVER_PORTS)]
     for cidr in plan.underlay_cidrs:
         if cidr not in plan.node_cidrs:
@@ -224,7 +224,7 @@ def _cilium_spec(allowance: _Allowance, directions: Sequence[Direction]) -> Kube
 
 
 def _sections(directions: Sequence[Direction], **rules: Sequence[KubeObject]) -> KubeObject:
-    """Return the rules of some directions, as copies: YAML would print a shared list as an alias."""
+    """Return a policy's rule lists for `directions`, as copies: YAML would print a shared list as an alias."""
     return {direction.value: deepcopy(rules[direction.value]) for direction in directions}
 
 

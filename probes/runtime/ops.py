@@ -15,7 +15,7 @@ class Operation(dict[str, Any], Generic[Result_co]):
 
 
 class OperationType(Generic[Keys, Result_co]):
-    """A name in the agent's `OPERATIONS`, with the types of its request and its result."""
+    """One kind of probe agent operation: its name, and the types of its request and its result."""
 
     def __init__(
         self, name: str, request_type: Callable[Keys, Mapping[str, object]], result_type: Callable[..., Result_co]

@@ -90,7 +90,7 @@ class RbacRule:
 
 @dataclass(frozen=True)
 class FeatureRole:
-    """The rules of one feature, in any number of namespaces, for the account of the run or for the outage timer."""
+    """The RBAC rules that one feature needs, granted to the run's ServiceAccount or to the outage timer's."""
 
     name: str
     rules: tuple[RbacRule, ...]
@@ -113,7 +113,7 @@ class DatabaseNames:
 
 @dataclass(frozen=True)
 class RbacScope:
-    """The cluster for which rules are built. It is not contacted."""
+    """The environment and the region for which RBAC rules are built, without contacting the cluster."""
 
     fleet: Fleet
     region: str
@@ -142,7 +142,7 @@ class RbacScope:
 
 
 def installed_name(installation: str, name: str) -> str:
-    """Return an object's name, such that installations in different namespaces do not replace each other's."""
+    """Return `name` with the namespace `installation` appended, unless that is the default, "meshproof"."""
     return name + ("" if installation == "meshproof" else f"-{installation}")
 
 
@@ -152,7 +152,7 @@ def own_priority_class(fleet: Fleet) -> str:
 
 
 def planned_cni_namespace(plan: Plan) -> str:
-    """Return `cni.namespace`, or the CNI's default."""
+    """Return the namespace in which the CNI runs: the plan's `cni.namespace`, or the CNI's default."""
     return plan.cni_settings.namespace or (CALICO_NAMESPACES[0] if plan.cni is Cni.CALICO_BGP else CILIUM_NAMESPACE)
 
 
@@ -170,7 +170,7 @@ VIEW_RULES = tuple(
 
 
 def run_roles(scope: RbacScope) -> Iterator[FeatureRole]:
-    """Yield the roles that belong to no observer: those for the preflight check, the probe pods and outages."""
+    """Yield the RBAC roles for the preflight check, the probe pods and outages. Observers declare their own."""
     fleet, namespace = scope.fleet, scope.fleet.probe_namespace
     yield FeatureRole("verifier", (*BASE_RULES, *VIEW_RULES))
     if scope.has(Capability.PROBE_PODS):
@@ -228,7 +228,7 @@ def has_timers(fleet: Fleet, region: str) -> bool:
 
 
 def _precondition_rules(scope: RbacScope) -> Iterator[RbacRule]:
-    """Yield what the guard reads, in the surviving regions too."""
+    """Yield the read permissions for checking that a database outage is safe. Surviving regions need them too."""
     if not scope.has(Capability.DATABASE_PODS):
         return
     namespace, purpose = scope.database_namespace, "to confirm that the data outlasts its pod"
@@ -260,7 +260,7 @@ def _database_outage_rules(scope: RbacScope) -> Iterator[RbacRule]:
 
 
 def _mounted_secret_rules(scope: RbacScope) -> Iterator[RbacRule]:
-    """Yield access to the Secrets that exec shows anyway. Without it, the outage is refused and says why."""
+    """Yield the optional permissions to read the database pods' Secrets. Without them, a kill is refused."""
     if scope.has(Capability.SECRETS):  # that tier lists them all
         return
     database, names = database_of(scope.fleet.plan), scope.names.secrets
@@ -315,7 +315,7 @@ def database_exec_rules(scope: RbacScope) -> tuple[RbacRule, ...]:
 
 
 def selector_rules(namespace: str) -> tuple[RbacRule, ...]:
-    """Return the permissions to find objects that would select a test pod."""
+    """Return the permissions to list the Services, controllers and disruption budgets that could select a pod."""
     purpose = "to make sure that nothing selects a test pod by its labels"
     return tuple(RbacRule("list", group, resource, namespace, purpose) for group, resource in POD_SELECTING)
 
@@ -331,7 +331,7 @@ def probe_rules(namespace: str) -> tuple[RbacRule, ...]:
 
 
 def events_rule(namespace: str) -> RbacRule:
-    """Return the permission for `warning_events`."""
+    """Return the optional permission to list a namespace's events, which say why a pod does not start."""
     return RbacRule("list", "", "events", namespace, "to say why a pod does not start", optional=True)
 
 

@@ -50,7 +50,7 @@ class ProbePod:
     is_client: bool = True
 
     def inside(self, name: str, address: IPv4Address, ipv6_address: IPv6Address | None = None) -> ProbePod:
-        """Return this pod acting in the network namespace of a pod on its node, without listeners. See `may_enter`."""
+        """Return a copy of this probe pod that probes from the network namespace of the pod `name` on its node."""
         return ProbePod(
             self.region, self.node, self.namespace, self.name, False, address, ipv6_address=ipv6_address, workload=name
         )
@@ -66,7 +66,7 @@ class ProbePod:
         return str(self.address) if self.workload else None
 
     def over_ipv6(self, plan: Plan) -> ProbePod:
-        """Return the pod as an IPv6 endpoint, without listeners yet. Raises ProbeError if it has no planned address."""
+        """Return a copy of the pod that uses IPv6. Raises ProbeError unless it has an address in `ipv6_pod_cidr`."""
         cidr = plan.region(self.region).ipv6_pod_cidr
         if cidr is None or self.ipv6_address is None or self.ipv6_address not in cidr:
             raise ProbeError(f"expected an address in ipv6_pod_cidr {cidr}, found {self.ipv6_address or 'none'}")
@@ -74,7 +74,7 @@ class ProbePod:
 
     @property
     def ip(self) -> IpAddress | None:
-        """The address in `family`."""
+        """The pod's IPv4 or IPv6 address, as `family` selects; None until it is known."""
         return self.ipv6_address if self.family == 6 else self.address
 
     @property
@@ -89,7 +89,7 @@ class ProbePod:
 
     @property
     def ready(self) -> bool:
-        """Whether the listeners have started."""
+        """Whether the pod has an address and its listeners have started."""
         return self.address is not None and self.tcp_port > 0
 
     @property
@@ -99,7 +99,7 @@ class ProbePod:
 
     @property
     def self_check(self) -> tuple[str, int, str] | None:
-        """The target of the agent's control probe; None in a workload pod, where no TCP listener is opened."""
+        """The pod's own TCP listener, which the agent probes as a control; None inside a workload pod."""
         return None if self.workload else self.control
 
     @property
@@ -156,7 +156,7 @@ class ProbeSet:
     is_temporary: bool = False
 
     def on_pods(self) -> tuple[ProbePod, ...]:
-        """Return the probes in the pod network."""
+        """Return the probe pods in the pod network, except those that only connect to the database."""
         return tuple(pod for pod in self.pods if not (pod.on_host or pod.client_only))
 
     def clients(self) -> tuple[ProbePod, ...]:
@@ -168,7 +168,7 @@ class ProbeSet:
         return tuple(pod for pod in self.pods if pod.on_host)
 
     def entering(self, region: str, node: str) -> ProbePod | None:
-        """Return the probe that may enter the network namespaces of a node's pods, if there is one."""
+        """Return the probe pod on a node that may enter the network namespaces of that node's pods, or None."""
         return next((pod for pod in self.pods if pod.may_enter and (pod.region, pod.node) == (region, node)), None)
 
     def problems(self, region: str) -> dict[str, Problem]:
@@ -176,24 +176,24 @@ class ProbeSet:
         return {node.name: node.problem for node in self.unprobed if node.region == region}
 
     def obstacles(self) -> tuple[Gap, ...]:
-        """Return the first gap with a `next_check` of each node that has no probe in the pod network."""
+        """Return one gap with advice (`next_check`) for each node that has no probe pod in the pod network."""
         probed = {pod.node_key for pod in self.on_pods()}
         first = {(gap.region, gap.node): gap for gap in reversed(self.gaps) if gap.next_check}
         return tuple(gap for node, gap in sorted(first.items()) if node not in probed)
 
     def silent_nodes(self, region: str) -> set[str]:
-        """Return the names of a region's nodes whose kubelets have ignored a probe pod."""
+        """Return the names of a region's nodes whose kubelets never reacted to the probe pod assigned to them."""
         return {name for name, problem in self.problems(region).items() if problem.state is State.KUBELET_SILENT}
 
     def without(self, region: str, error: ProbeError) -> ProbeSet:
-        """Return the set with one gap in place of a region's pods."""
+        """Return a copy without a region's probe pods, and with one gap for `error` in place of its gaps."""
         pods = tuple(pod for pod in self.pods if pod.region != region)
         gaps = (gap for gap in self.gaps if gap.region != region)
         generation = self.generation + (pods != self.pods)  # the lasting probes have them as targets
         return replace(self, pods=pods, gaps=(Gap.of(region, "probe pods", error), *gaps), generation=generation)
 
     def absence(self, region: str) -> ObservationError:
-        """Explain why a region has no probe pod, with the first error of the deployment."""
+        """Return the error to raise for a region without a ready probe pod. It quotes the region's first gap."""
         text = f"no probe pod is ready in {region}"
         return next((gap.as_error(f"{text}: ") for gap in self.gaps if gap.region == region), ObservationError(text))
 

@@ -65,7 +65,7 @@ _NETWORK_POLICIES = {"NetworkPolicy": "networkpolicies", "CiliumNetworkPolicy": 
 
 @dataclass(frozen=True)
 class Account:
-    """A ServiceAccount. The objects of a run's account are applied and revoked without touching another's."""
+    """A ServiceAccount of meshproof. Its RBAC objects are applied and revoked independently of other accounts'."""
 
     namespace: str
     name: str
@@ -76,19 +76,19 @@ class Account:
         return f"system:serviceaccount:{self.namespace}:{self.name}"
 
     def qualify(self, name: str) -> str:
-        """Return the name of one of the account's roles or policies."""
+        """Return the Kubernetes object name for one of the account's roles or policies: meshproof-NAME[-NAMESPACE]."""
         return installed_name(self.namespace, f"meshproof-{name}")
 
 
 def account_of(fleet: Fleet) -> Account:
-    """Return the disruptor if the fleet allows disruption, and otherwise the verifier."""
+    """Return the ServiceAccount of a run: `disruptor` if the fleet allows disruption, and otherwise `verifier`."""
     if Capability.DISRUPTION in fleet.capabilities:
         return Account(fleet.outage_namespace, DISRUPTOR_ACCOUNT)
     return Account(fleet.probe_namespace, VERIFIER_ACCOUNT)
 
 
 def outage_namespace(fleet: Fleet, region: str) -> KubeObject:
-    """Build the Namespace of the disruptor. Unlike the probe namespace, it is deleted when the account is revoked."""
+    """Build the Namespace for the ServiceAccount and the Jobs of outages. Revoking the account deletes it."""
     namespace = _object(account_of(fleet), "Namespace", fleet.outage_namespace)
     level = "privileged" if has_partitions(fleet, region) else "restricted"
     namespace["metadata"]["labels"]["pod-security.kubernetes.io/enforce"] = level
@@ -208,7 +208,7 @@ def _admission_values(fleet: Fleet, roles: Sequence[FeatureRole]) -> dict[str, o
 
 
 def apply(cluster: Cluster, installation: str, objects: Sequence[KubeObject]) -> list[str]:
-    """Create or update the objects, then delete the installation's others, except its Namespace.
+    """Create or update `objects`, then delete all other RBAC, admission and quota objects of `installation`.
 
     Returns:
         The deleted objects, as "KIND NAME".
@@ -235,7 +235,7 @@ def apply(cluster: Cluster, installation: str, objects: Sequence[KubeObject]) ->
 
 
 def revoke(cluster: Cluster, installation: str) -> list[str]:
-    """Delete an installation, which invalidates the tokens of its accounts. Returns and raises as `apply`."""
+    """Delete the objects of `installation`, which invalidates its tokens, and return their names. Raises ApiError."""
     deleted = apply(cluster, installation, []) + apply_network_policies(cluster, installation, [])
     labelled = cluster.items(_collection("Namespace"), labelSelector=f"{INSTALLATION}={installation}")
     if any(item["metadata"]["name"] == installation for item in labelled):
@@ -247,7 +247,7 @@ def revoke(cluster: Cluster, installation: str) -> list[str]:
 
 
 def apply_network_policies(cluster: Cluster, installation: str, policies: Sequence[KubeObject]) -> list[str]:
-    """Create or replace network policies, then delete the installation's others. Returns and raises as `apply`."""
+    """Apply `policies`; delete the other network policies of `installation` and name them. Raises ApiError."""
     group = calico_group(cluster)
     kinds = (
         ("networking.k8s.io/v1", "NetworkPolicy"),
@@ -293,7 +293,7 @@ def _collection(kind: str, namespace: str | None = None) -> str:
 
 
 def installed_metadata(installation: str, name: str, namespace: str | None) -> KubeObject:
-    """Build the metadata of an object of the manifest."""
+    """Build the metadata of an object of `meshproof rbac`, with the label that names its installation."""
     scope = {"namespace": namespace} if namespace else {}
     return {"name": name, **scope, "labels": {INSTALLATION: installation}}
 
@@ -304,7 +304,7 @@ def _object(account: Account, kind: str, name: str, namespace: str | None = None
 
 
 def _policy_rules(rules: Iterable[RbacRule]) -> list[dict[str, list[str]]]:
-    """Merge the resources that have the same API group, object name and verbs."""
+    """Convert permissions to the `rules` of a Role, merging resources with the same group, name and verbs."""
     verbs: dict[tuple[str, str, str | None], set[str]] = defaultdict(set)
     resources: dict[tuple[str, str | None, frozenset[str]], list[str]] = defaultdict(list)
     for rule in rules:

@@ -24,7 +24,7 @@ DELETE_TIMEOUT = timedelta(seconds=10)
 
 @dataclass
 class _Placement:
-    """The pods that a region should have, of which those that are not `ready` have yet to be created."""
+    """The probe pods that a region should have, and its gaps. Pods that are not `ready` are yet to be created."""
 
     pods: list[ProbePod] = field(default_factory=list)
     gaps: list[Gap] = field(default_factory=list)
@@ -34,7 +34,7 @@ class _Placement:
 def replace_lost_pods(
     clusters: Clusters, probe_set: ProbeSet, *, redeploy: bool = False, avoid: Container[str] = ()
 ) -> ProbeSet:
-    """Return the set with a successor for each lost pod, and without the nodes that are gone or drained.
+    """Replace the lost probe pods, and return the updated set, without the nodes that are gone or drained.
 
     A node that becomes unprobed also leaves a gap until the next `redeploy`, because the inventory still has it.
     A cluster that cannot be read keeps its pods.
@@ -76,13 +76,13 @@ def _unreported_nodes(before: ProbeSet, after: ProbeSet) -> Iterator[Gap]:
 
 
 def intact_pods(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster) -> list[ProbePod]:
-    """Return those pods of a cluster that need no successor. Raises ProbeError."""
+    """Return a cluster's probe pods that still run at their address without a restart. Raises ProbeError."""
     listed = _list_probe_pods(fleet, probe_set, cluster)
     return [pod for pod in probe_set.pods if pod.region == cluster.region and _is_intact(pod, listed.get(pod.name))]
 
 
 def misses_workloads(clusters: Clusters, probe_set: ProbeSet) -> bool:
-    """Return whether a workload is on a node whose hostNetwork pod may not enter it, which `redeploy` corrects.
+    """Return whether a workload to probe from runs on a node whose probe pod lacks the privileges to enter it.
 
     That happens if the workload was scheduled after the probe pods. A cluster that cannot be read does not count.
     """
@@ -135,7 +135,7 @@ def _place(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster, *, redeploy: boo
 def _still_faulty(
     probe_set: ProbeSet, region: str, listed: Iterable[KubeObject], *, redeploy: bool
 ) -> dict[str, UnprobedNode]:
-    """Return the nodes not to try again. The pods that did not start are kept, and show when a node has recovered."""
+    """Return, by name, the nodes on which a probe pod has failed to start and no new one is to be tried."""
     stuck = {pod["spec"]["nodeName"] for pod in listed if not deploy.pod_state(pod).address}
     local = (node for node in probe_set.unprobed if node.region == region)
     tried = (node for node in local if node.problem.state is not State.NODE_NOT_READY)

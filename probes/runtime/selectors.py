@@ -27,7 +27,7 @@ class PodSelectors:
     selectors: Mapping[str, Selector]
 
     def refuse(self, labels: Mapping[str, str]) -> None:
-        """Raise ProbeError if any of the objects would select a pod with these labels."""
+        """Raise ProbeError if a Service, controller or disruption budget would select a pod with these labels."""
         if selecting := [name for name, selector in self.selectors.items() if matches(selector, labels)]:
             label_text = ",".join(f"{key}={value}" for key, value in labels.items() if not key.startswith("meshproof/"))
             raise ProbeError(

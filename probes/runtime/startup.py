@@ -25,7 +25,7 @@ _CANCEL_INTERVAL = timedelta(milliseconds=250)
 
 @dataclass(frozen=True)
 class Startup:
-    """The start of a run's probe pods.
+    """The result of starting a run's probe pods, which is provisional while some kubelets have not responded.
 
     Attributes:
         assumed: the probe pods if the kubelets that have not responded never do.
@@ -38,7 +38,7 @@ class Startup:
     suspected_regions: frozenset[str] = frozenset()
 
     def await_final(self, clusters: Clusters) -> ProbeSet:
-        """Return `final`, and suspect no kubelet any more. Raises ProbeError, or CancelledError with the `clusters`."""
+        """Wait for the final probe set and return it. Raises ProbeError, or CancelledError if the run is cancelled."""
         while not wait([self.final], timeout=_CANCEL_INTERVAL.total_seconds()).done:
             if clusters.cancelled:
                 raise CancelledError
@@ -47,7 +47,7 @@ class Startup:
         return self.final.result()
 
     def matches(self, final: ProbeSet) -> bool:
-        """Return whether the same pods have started as were assumed to, and the others have failed in the same way."""
+        """Return whether the final probe set has the same pods and the same failures as the `assumed` one."""
         return _outline(final) == _outline(self.assumed)
 
 
@@ -58,7 +58,7 @@ def _outline(probe_set: ProbeSet) -> tuple[object, ...]:
 
 
 def start_probe_pods(clusters: Clusters, created: ProbeSet, executor: Executor) -> Startup:
-    """Wait until each pod has started or failed, or until all that remain are on nodes whose kubelets do not respond.
+    """Wait until each created probe pod has started, has failed, or is on a node whose kubelet does not respond.
 
     Raises:
         ProbeError: as `deploy.wait_ready`.
@@ -116,7 +116,7 @@ def _assume_failures(clusters: Clusters, run: str, remaining: Sequence[ProbePod]
 
 
 def _suspect_kubelets(clusters: Clusters, failures: dict[ProbePod, ProbeError]) -> frozenset[str]:
-    """Set the clients' `suspected_kubelets`, and return the regions that have any."""
+    """Record each unreachable kubelet in its cluster's `suspected_kubelets`, and return the affected regions."""
     unreachable = {pod: error for pod, error in failures.items() if isinstance(error, KubeletUnreachable)}
     for pod, error in unreachable.items():
         clusters.cluster(pod.region).suspected_kubelets[pod.node] = error

@@ -57,7 +57,7 @@ LINE_BREAK = "\x1f"
 
 
 class SharedTable(Generic[T]):
-    """What the nodes of one region have sent of one table. Thread-safe."""
+    """A thread-safe cache of the parts (buckets) of one table, such as routes, that a region's nodes share."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -66,14 +66,14 @@ class SharedTable(Generic[T]):
         self._holders: Counter[str] = Counter()
 
     def known(self) -> str:
-        """Return the digests and the boundaries as one line for a pod; "" to request the table as it is."""
+        """Return the line that tells a pod which parts of the table it need not send; "" to request all rows."""
         with self._lock:
             common = self._holders.most_common(VARIANTS * len(self._boundaries))
             digests = " ".join(digest for digest, holders in common if holders > 1)
             return FIELD_END.join([digests, *self._boundaries]) if digests else ""
 
     def read(self, known: str, output: str, parse: Callable[[str], Iterable[T]]) -> Buckets[T]:
-        """Restore a node's table from its response to `known`. `parse` gets the lines of each new bucket.
+        """Return a node's parsed table from its `output`, taking from the cache the parts that were in `known`.
 
         Raises:
             ExecFailed: a bucket is missing or has a digest that was not offered.
@@ -97,7 +97,7 @@ class SharedTable(Generic[T]):
             return [self._parsed[digest] for digest, _ in buckets]
 
     def _received(self, known: str, output: str) -> list[tuple[str, str]]:
-        """Return the digest and the text, if it was sent, of each bucket."""
+        """Return (digest, text) of each bucket in a node's output. The text is "" if only the digest was sent."""
         buckets, (text, *parts) = [], output.split(BUCKET_END)
         for part in parts:
             digest, _, following = part.partition("\n")
@@ -110,7 +110,7 @@ class SharedTable(Generic[T]):
 
 
 def reducing_command(script: str, known: Sequence[str]) -> tuple[list[str], bytes]:
-    """Return the command and the stdin for a script that pipes its nth table to `reduce "$knownN"`, counted from 0."""
+    """Return the command and stdin that run `script`, in which `| reduce "$knownN"` omits table N's cached rows."""
     reads = "".join(f"IFS= read -r known{index}\n" for index in range(len(known))) if any(known) else ""
     stdin = "".join(f"{line}\n" for line in known) if any(known) else ""
     return ["/bin/sh", "-c", f"{_REDUCE}{reads}exec </dev/null\n{script}" if known else script], stdin.encode()
@@ -121,7 +121,7 @@ def _digest(bucket: str) -> str:
 
 
 def _boundaries(rows: Iterable[str], size: int) -> list[str]:
-    """Cut where a boundary and two digests, about 50 bytes per bucket, cost as much as sending two buckets."""
+    """Return the row prefixes at which to split a table of `size` bytes into buckets, to transfer the least."""
     ordered = sorted(set(rows))
     step = len(ordered) // (isqrt(size // 25) + 1) + 1
     cuts = list(pairwise(ordered))[step - 1 :: step]
@@ -137,7 +137,7 @@ def _shortest_boundary(before: str, row: str) -> str:
 
 
 def collect_rows(tables: Iterable[tuple[NodeKey, Buckets[Row]]], key: Callable[[Row], Hashable]) -> Rows[Row]:
-    """Return the rows of all nodes as facts. Rows with the same `key` must be in one line to keep their order."""
+    """Merge all nodes' parsed tables into one `Rows`. Rows with equal `key` keep their order only within a line."""
     holders: dict[int, tuple[Sequence[Row], list[NodeKey]]] = {}
     for node, buckets in tables:
         for bucket in buckets:

@@ -53,7 +53,7 @@ class SshFailed(ExecFailed):
 
 
 def ssh_port_outcome(vantage_point: VantagePoint, stderr: str) -> ProbeOutcome:
-    """Classify OpenSSH's error output. Only a failed TCP connection to the host itself is conclusive."""
+    """Return what ssh's error output shows about the host's SSH port: refused, dropped or inconclusive."""
     direct = _DIRECT_CONNECT.search(stderr)
     if direct and _ssh_hops(vantage_point) > 1:
         last_hop = takewhile(lambda argument: PurePath(argument).name != SSH, reversed(vantage_point.command))
@@ -159,7 +159,7 @@ def connect_from_runner(targets: Iterable[tuple[str, int]], timeout: float) -> l
 
 
 def command_line(vantage_point: VantagePoint, argv: list[str]) -> list[str]:
-    """Return the local command line. Each `ssh` in the prefix adds a remote shell, and so one level of quoting."""
+    """Return the local command line that runs `argv` at a vantage point, quoted once for each `ssh` hop."""
     for _ in range(_ssh_hops(vantage_point)):
         argv = [shlex.join(argv)]
     return [*vantage_point.command, *argv]

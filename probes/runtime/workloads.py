@@ -15,7 +15,7 @@ PODS_PER_ROLE = 2
 
 
 def running_pods(pods: Iterable[KubeObject], role: PolicyRole, *, host_network: bool = False) -> list[KubeObject]:
-    """Return the user's running pods that have a role: those in the pod network or, with `host_network`, all.
+    """Return the user's running pods that have a policy role; hostNetwork pods only with `host_network`.
 
     The oldest come first, because they are the least likely to disappear while they are probed.
     """
@@ -33,9 +33,9 @@ def running_pods(pods: Iterable[KubeObject], role: PolicyRole, *, host_network: 
 
 
 def non_members_with_role(pods: Iterable[KubeObject], plan: Plan, region: str) -> list[KubeObject]:
-    """Return those of a cluster's pods that have the database's role, but are no members. DB-FORM-024 reports them.
+    """Return the pods that have the database's policy role but are no database members (see DB-FORM-024).
 
-    If no pod of the role is recognized as a member, any of them may be one.
+    The result is empty if no pod of the role is recognized as a member, because any of them may then be one.
     """
     with_role = [pod for pod in pods if has_database_role(pod, plan)]
     found = [pod for pod in with_role if is_non_member(pod, plan.database, region)]
@@ -43,19 +43,19 @@ def non_members_with_role(pods: Iterable[KubeObject], plan: Plan, region: str) -
 
 
 def without_non_members(pods: list[KubeObject], plan: Plan, region: str) -> list[KubeObject]:
-    """Return a cluster's pods without the `non_members_with_role`."""
+    """Return `pods` without those that have the database's policy role but are no database members."""
     omitted = non_members_with_role(pods, plan, region)
     return [pod for pod in pods if pod not in omitted]
 
 
 def has_database_role(pod: KubeObject, plan: Plan) -> bool:
-    """Return whether the `policy` section takes one of the user's pods for a database pod."""
+    """Return whether a pod matches the `database` role of the plan's `policy`. A run's own pods never do."""
     roles = plan.policy.roles if plan.policy and OWNED not in (pod["metadata"].get("labels") or {}) else ()
     return any(role.name == DATABASE and has_role(pod, role) for role in roles)
 
 
 def lasting_pods(pods: Iterable[KubeObject], role: PolicyRole, clusters: Clusters) -> list[KubeObject]:
-    """Return a role's pods, without those that may not last through an observation that is being repeated.
+    """Return a role's pods; when an observation is repeated, without those that may soon disappear.
 
     Those are the pods that were created during the run. A controller's successors are tried in the first repetition.
     """
@@ -96,20 +96,20 @@ def sending_roles(policy: PolicyPlan) -> list[PolicyRole]:
 
 
 def flow_sources(plan: Plan, region: str) -> set[PolicyRole | None]:
-    """Return the sources of the `flows` that start in a region; see `Plan.source_role`."""
+    """Return the source roles of the plan's `flows` that start in a region; None for a source without a role."""
     return {plan.source_role(flow) for flow in plan.flows if region in plan.source_regions(flow)}
 
 
 def namespace_of_test_pod(fleet: Fleet, role: PolicyRole | None) -> str:
-    """Return the namespace of the test pod that sends a flow. With labels, it would join the Services of the role's."""
+    """Return the namespace for a role's test pod: the role's own if it has no labels, else that of all test pods."""
     policy = fleet.plan.policy
     return role.namespaces[0] if role and not role.labels else (policy and policy.namespace) or fleet.probe_namespace
 
 
 def nodes_to_enter(fleet: Fleet, cluster: Cluster) -> set[str]:
-    """Return the nodes of the database's pods, its clients and the sources of flows, if they may send probes.
+    """Return the nodes that run a database pod or a flow's source pod; none unless workload probes are enabled.
 
-    Only there does a probe pod get the privileges for that. Raises ApiError.
+    Only on these nodes does a probe pod get the privileges to enter other pods' network namespaces. Raises ApiError.
     """
     policy, database = fleet.plan.policy, fleet.plan.database
     if Capability.WORKLOAD_PROBES not in fleet.capabilities:

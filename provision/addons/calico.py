@@ -38,7 +38,7 @@ _CREDENTIAL = "bgp-password"
 
 
 def install(cluster: AddonCluster) -> None:
-    """Install the operator and wait for a pod network inside the cluster."""
+    """Install Calico's operator with Helm, and wait until the cluster serves Calico's API."""
     crds = cluster.read_chart(CHART, "show", "crds").strip() or _install_crds(cluster)
     values = helm_values(cluster.plan, cluster.region, has_routing_mode="clusterRoutingMode:" in crds)
     cluster.install_chart(CHART, "tigera-operator", values)
@@ -80,7 +80,7 @@ def _chart_metadata(cluster: AddonCluster, chart: Chart) -> Manifest:
 
 
 def _crd_chart_in_use(cluster: AddonCluster) -> str | None:
-    """Return the chart whose CRDs the cluster has, if any. Adding the other API group's would hide all objects."""
+    """Return the name of the Calico CRD chart whose CRDs the cluster has; None if it has no Calico CRDs."""
     for chart, crd in _POOL_CRDS.items():
         if cluster.get("crd", crd):
             return chart
@@ -185,7 +185,7 @@ def select_reflectors(region: RegionPlan, nodes: Sequence[ClusterNode]) -> list[
 
 
 def remote_networks(plan: Plan, region: RegionPlan) -> Iterator[Manifest]:
-    """Yield disabled IPPools, for routing without SNAT, and any subnets from which Felix accepts IP-in-IP."""
+    """Yield a disabled IPPool per remote CIDR, to avoid SNAT, and for IP-in-IP Felix's `externalNodesList`."""
     others, tunneled = plan.others(region.name), plan.encapsulation is Encapsulation.IPIP
     for other in others:
         cidrs = {"pods": other.pod_cidr} | ({"services": other.service_cidr} if plan.services_routed else {})

@@ -32,7 +32,7 @@ def wait_for_mesh(cluster: AddonCluster) -> None:
 
 
 def helm_values(installation: Installation, region: RegionPlan) -> Manifest:
-    """Return the values for the chart. They hold the CA's private key."""
+    """Return the Helm values of Cilium for one region. They hold the CA's private key."""
     plan, ca = installation.plan, installation.certs / CILIUM_CA
     replicas = min(2, region.node_count)
     remotes = [

@@ -66,7 +66,7 @@ class Installation:
 
 @dataclass(frozen=True)
 class AddonCluster:
-    """One region's cluster during one step. Every method raises `ProvisionError` on failure or timeout.
+    """Runs kubectl and Helm against one region's cluster. Every method raises `ProvisionError` on failure.
 
     Manifests and values go through stdin and objects that are read are not logged, so no secret reaches a log.
     """
@@ -90,12 +90,12 @@ class AddonCluster:
         return None if result.returncode else result.stdout
 
     def retry(self, what: str, *arguments: str, stdin: str = "") -> None:
-        """Run kubectl until it succeeds."""
+        """Repeat a kubectl command until it succeeds or the step times out. `what` names the wait in the log."""
         command = self._kubectl(*arguments)
         self.step.wait_for(what, lambda: not self.step.run(command, stdin=stdin, check=False).returncode, interval=5)
 
     def get(self, *arguments: str) -> Manifest:
-        """Return the object or list; {} if there is none."""
+        """Run `kubectl get` with these arguments, and return the parsed object or list; {} if there is none."""
         command = self._kubectl("get", *arguments, "--ignore-not-found", "--output=json")
         return dict(json.loads(self.step.run(command, log_stdout=False).stdout or "{}"))
 
@@ -105,7 +105,7 @@ class AddonCluster:
         return {key: b64decode(value) for key, value in data.items()}
 
     def apply(self, manifests: Iterable[Manifest], *, served_by: str = "") -> None:
-        """Apply on the server side. With `served_by`, retry: that component may not be serving its kinds yet."""
+        """Apply manifests on the server side. If `served_by` names a component, retry until it accepts them."""
         document = json.dumps({"apiVersion": "v1", "kind": "List", "items": list(manifests)})
         if served_by:
             self.step.wait_for(f"{served_by} to accept the objects", lambda: self._try_apply(document), interval=5)
@@ -162,7 +162,7 @@ class AddonCluster:
         self.step.run(command, stdin=json.dumps(values))
 
     def require_same_ca(self, namespace: str, name: str, ca_file: Path) -> None:
-        """Fail if that Secret holds another CA: replacing it would disconnect what is running."""
+        """Raise `ProvisionError` if the Secret `name` exists with a `ca.crt` that differs from `ca_file`."""
         if self.secret(namespace, name).get("ca.crt") not in (None, ca_file.read_bytes()):
             raise ProvisionError(
                 f"Secret {namespace}/{name} holds another CA",

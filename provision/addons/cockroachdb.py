@@ -47,7 +47,7 @@ def check_capacity(database: DatabasePlan, nodes: Sequence[ClusterNode]) -> None
 
 
 def install(cluster: AddonCluster) -> None:
-    """Create the Secrets, the release and a client. Database pods are not Ready before `initialize`."""
+    """Install CockroachDB's Secrets, Helm release and client pod. Its pods are not Ready before `initialize`."""
     database, certs = database_of(cluster.plan), cluster.installation.certs
     namespace = database.namespace(cluster.region.name)
     cluster.require_same_ca(namespace, database.node_secret, certs / DATABASE_CA)
@@ -80,7 +80,7 @@ def initialize(cluster: AddonCluster) -> None:
 
 
 def wait_until_ready(cluster: AddonCluster) -> None:
-    """Wait until all pods of the region have joined."""
+    """Wait until the region's CockroachDB StatefulSet is rolled out."""
     database = database_of(cluster.plan)
     cluster.wait_for_rollout(database.namespace(cluster.region.name), f"statefulset/{database.service}")
 
@@ -94,7 +94,7 @@ def read_license(path: Path) -> str:
 
 
 def install_license(cluster: AddonCluster) -> None:
-    """Set the key in `addons.license_file`, if any. For one region only."""
+    """Set CockroachDB's licence to the key in `addons.license_file`, if any. Call it for one region only."""
     database, path = database_of(cluster.plan), cluster.installation.settings.license_file
     if path is None:
         cluster.step.log("no addons.license_file: CockroachDB throttles a cluster without a licence after 7 days")
@@ -106,7 +106,7 @@ def install_license(cluster: AddonCluster) -> None:
 
 
 def helm_values(plan: Plan, region: RegionPlan, nodes: Mapping[str, Sequence[ClusterNode]] | None = None) -> Manifest:
-    """Return the values for the chart. Localities get a zone tier if all `nodes`, given by region, have a zone."""
+    """Return CockroachDB's Helm values for a region. The locality has a zone if all `nodes` have a zone label."""
     database = database_of(plan)
     join = [
         database.join_name(peer.name, f"{database.service}-{ordinal}") + f":{database.sql_port}"

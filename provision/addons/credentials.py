@@ -22,17 +22,17 @@ ROOT_CERTIFICATE = DATABASE_CA.with_name("root.pem")
 
 
 def node_certificate(database: DatabasePlan, region: str) -> Path:
-    """Return the path of a region's node certificate; like the constants, it is relative to `certs`."""
+    """Return the path of a region's CockroachDB node certificate, relative to the `certs` directory."""
     return DATABASE_CA.parent / database.zone(region).removesuffix(".svc.cluster.local") / "node.pem"
 
 
 def key_of(certificate: Path) -> Path:
-    """Return the private key beside a certificate."""
+    """Return the path of a certificate's private key: NAME-key.pem for NAME.pem."""
     return certificate.with_stem(f"{certificate.stem}-key")
 
 
 def ensure_credentials(plan: Plan, certs: Path) -> None:
-    """Generate what the plan needs and `certs` lacks.
+    """Generate in `certs` the BGP password, CAs and certificates that the plan needs, unless they exist.
 
     Raises:
         ProvisionError: the existing certificates were issued for other namespaces or cluster domains.
@@ -56,7 +56,7 @@ def ensure_credentials(plan: Plan, certs: Path) -> None:
 
 
 def _create_once(file: Path, fill: Callable[[Path], object]) -> None:
-    """Create the file's directory atomically, so that a killed run never leaves a CA without its certificates."""
+    """Create the directory of `file` unless it exists, atomically, with the content that `fill` writes."""
     if not file.parent.exists():
         staging = file.parent.with_suffix(".new")
         shutil.rmtree(staging, ignore_errors=True)

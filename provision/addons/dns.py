@@ -90,7 +90,7 @@ def _node_port_service() -> Manifest:
 
 
 def _deployment_patch(replicas: int, zones: str) -> Manifest:
-    """Build the patch; its annotation restarts the pods only when the zones change."""
+    """Build the patch that spreads CoreDNS over two nodes or more, and restarts it only if `zones` change."""
     spread = {
         "topologyKey": "kubernetes.io/hostname",
         "maxSkew": 1,

@@ -14,7 +14,7 @@ RBAC_GROUP = "rbac.authorization.k8s.io"
 
 
 def manifest(api_version: str, kind: str, name: str, namespace: str = "", **fields: Any) -> Manifest:
-    """Return an object with these top-level fields; cluster-scoped without a namespace."""
+    """Build a Kubernetes object with these top-level `fields`. It is cluster-scoped if `namespace` is empty."""
     metadata = {"name": name, "labels": dict(MANAGED)} | ({"namespace": namespace} if namespace else {})
     return {"apiVersion": api_version, "kind": kind, "metadata": metadata, **fields}
 
@@ -31,7 +31,7 @@ def deployment(
     settings: PodSettings | None = None,
     labels: Mapping[str, str] | None = None,
 ) -> Manifest:
-    """Return a Deployment of one pod with this spec, which has nothing to shut down gracefully."""
+    """Build a Deployment with one replica of the pod spec `pod`, and a termination grace period of 1 s."""
     selector = {"meshproof/addon": name}
     template = {
         "metadata": {"labels": {**selector, **(labels or {})}},

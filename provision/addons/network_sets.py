@@ -37,7 +37,7 @@ def create_reader(cluster: AddonCluster) -> None:
 
 
 def install(cluster: AddonCluster) -> None:
-    """Create the sets and their controller, which is Ready once it has filled them all."""
+    """Create the GlobalNetworkSets for remote pods and their controller, and wait until it has filled them."""
     files: dict[str, bytes] = {}
     sets, sources = [], []
     for other in cluster.plan.others(cluster.region.name):
@@ -65,7 +65,7 @@ def install(cluster: AddonCluster) -> None:
 
 
 def network_sets(plan: Plan, remote: RegionPlan) -> dict[PolicyRole, Manifest]:
-    """Return a GlobalNetworkSet with the labels of each role. `nets` is left to the controller."""
+    """Return, by policy role, an empty GlobalNetworkSet for its pods in `remote`. The controller fills `nets`."""
     if plan.policy is None:
         return {}
     sets = {}

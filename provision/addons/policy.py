@@ -28,12 +28,12 @@ class PeerRule:
 
 
 def install(cluster: AddonCluster) -> None:
-    """Apply the region's policy."""
+    """Apply the network policy that isolates the region's database pods."""
     cluster.apply(policies(cluster.plan, cluster.region), served_by="" if cluster.plan.cni is Cni.NATIVE else "the CNI")
 
 
 def policies(plan: Plan, region: RegionPlan) -> list[Manifest]:
-    """Return the region's policy in the dialect of the CNI; none without a `policy` section."""
+    """Build the network policy of a region's database pods for the planned CNI; [] without a `policy` section."""
     dialect = {Cni.CALICO_BGP: _calico, Cni.CILIUM_CLUSTERMESH: _cilium, Cni.NATIVE: kubernetes_policy}[plan.cni]
     if plan.policy is None:
         return []
@@ -205,7 +205,7 @@ def _subject(intent: PolicyPlan) -> dict[str, str]:
 
 
 def _one_of(key: str, values: tuple[str, ...]) -> Manifest:
-    """Return a label selector for any of the values."""
+    """Return a label selector that matches if the label `key` has one of `values`."""
     return {"matchExpressions": [{"key": key, "operator": "In", "values": list(values)}]}
 
 

@@ -189,7 +189,7 @@ def _steps(
 
 
 def _check_nodes(selected: Sequence[Addon], cluster: AddonCluster) -> list[ClusterNode]:
-    """Read the nodes, and refuse a wrong cluster or too small a one before anything is changed."""
+    """Return a cluster's nodes. Raise `ProvisionError` if they are outside `node_cidr`, or too few or small."""
     region, nodes = cluster.region, []
     for item in cluster.get("nodes").get("items", ()):
         metadata, status = item["metadata"], item["status"]

@@ -105,7 +105,7 @@ def _script_step(cluster: ClusterSpec, remote: RemoteHost, name: str, function: 
 
 
 def _identity(cluster: ClusterSpec, host: Host) -> str:
-    """Return the settings that cannot change without reinstalling the node."""
+    """Return one line with a node's settings that cannot change without reinstalling it."""
     return (
         f"{cluster.name}/{host.name} {cluster.distribution.value} v{cluster.version} pods={cluster.pod_cidr} "
         f"podCIDR={cluster.node_cidr(cluster.hosts.index(host))} services={cluster.service_cidr}"
@@ -136,7 +136,7 @@ table ip pod-masquerade {{
 
 
 def _write_kubeconfig(folder: Path, cluster: ClusterSpec, remote: dict[str, Any]) -> Path:
-    """Copy only the certificates and the key: a kubeconfig can also name programs to run."""
+    """Write a cluster's admin kubeconfig with only the certificates and key of `remote`, and return its path."""
     name, user = cluster.name, remote["users"][0]["user"]
     server = {
         "server": cluster.server,

@@ -28,7 +28,7 @@ class K3s:
         self.kubeconfig = yaml.safe_load(kubeconfig)
 
     def join(self, remote: RemoteHost, step: StepContext) -> None:
-        """Start a server or an agent."""
+        """Start k3s on a host: as a server on the first three (the first alone if there are fewer), else an agent."""
         cluster, index = self._cluster, self._cluster.hosts.index(remote.host)
         # Two etcd members tolerate no more failures than one.
         is_server = index < (_SERVERS if len(cluster.hosts) >= _SERVERS else 1)

@@ -72,7 +72,7 @@ class _AwsRegion:
 
     @cached_property
     def vpcs(self) -> dict[str, IPv4Network]:
-        """The CIDR that overlaps the plan, by VPC id. Excludes unrelated VPCs, such as the default one."""
+        """The VPCs that overlap the plan, as {VPC id: overlapping CIDR}. Unrelated VPCs are left out."""
         return {
             vpc["VpcId"]: cidr
             for vpc in self.responses["Vpcs"]
@@ -80,7 +80,7 @@ class _AwsRegion:
         }
 
     def resources(self, kind: str) -> list[Json]:
-        """Return the resources of one kind in these VPCs."""
+        """Return the resources of one kind, such as "Subnets", that are in the region's planned VPCs."""
         return [resource for resource in self.responses.get(kind, ()) if resource.get("VpcId") in self.vpcs]
 
     @cached_property
@@ -124,7 +124,7 @@ class _AwsRegion:
 def parse_networks(
     regions: Sequence[RegionPlan], responses: Mapping[str, Mapping[str, Sequence[Json]]]
 ) -> CloudNetworks:
-    """Build the facts from {region: {key of `COMMANDS`: items}}.
+    """Build the VPC facts from EC2 Describe responses, given as {region: {key of `COMMANDS`: items}}.
 
     Raises:
         ProvisionError: a response is missing or malformed, or no VPC matches the plan.
@@ -288,7 +288,7 @@ def _transit_attachments(region: _AwsRegion) -> Iterator[TransitAttachment]:
 
 
 def _transit_routes(table: Json | None) -> tuple[CloudRoute, ...] | None:
-    """Return the IPv4 routes; None if the response is missing or truncated, or references a prefix list."""
+    """Return a transit gateway table's IPv4 routes; None if it is missing or truncated, or uses a prefix list."""
     if table is None or table.get("AdditionalRoutesAvailable"):
         return None
     routes = []
@@ -318,7 +318,7 @@ def _security_groups(region: _AwsRegion) -> Iterator[SecurityGroup]:
 
 
 def _group_name(group: Json) -> str:
-    """Append the id, because group names are unique only within a VPC."""
+    """Return a security group's name as "NAME (ID)", because names are unique only within a VPC."""
     return f"{group['GroupName']} ({group['GroupId']})"
 
 
@@ -364,7 +364,7 @@ def _instances(region: _AwsRegion) -> Iterator[Instance]:
 
 
 def _gaps(region: _AwsRegion) -> Iterator[Gap]:
-    """Report references to prefix lists, whose entries are not queried."""
+    """Yield a gap for each route or security group rule that uses a prefix list, whose CIDRs are not queried."""
     references = [
         ("route_tables", f"route table {table['RouteTableId']}", route["DestinationPrefixListId"])
         for table in region.resources("RouteTables")

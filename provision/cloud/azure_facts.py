@@ -203,7 +203,7 @@ def parse_networks(regions: Sequence[RegionPlan], responses: Mapping[str, Sequen
 
 
 def planned_vnets(regions: Sequence[RegionPlan], vnets: Sequence[Json]) -> list[Json]:
-    """Return the VNets that `parse_networks` would use. Raises ProvisionError if none matches a region."""
+    """Return the VNets that overlap the CIDRs of the planned regions. Raises ProvisionError if a region has none."""
     by_id = {_id(vnet): vnet for vnet in vnets}
     return [by_id[name] for region in regions for name in _vnets(region, by_id)]
 
@@ -340,7 +340,7 @@ def _groups(region: _AzureRegion) -> dict[str, Json]:
 
 
 def _group_name(group: str) -> str:
-    """Prefix the resource group, within which NSG names are unique."""
+    """Return an NSG's name as "RESOURCE_GROUP/NAME", given its resource id."""
     parts = group.split("/")
     return f"{parts[4]}/{parts[-1]}"
 
@@ -364,7 +364,7 @@ def _inbound(rules: Iterable[Json]) -> Iterator[Json]:
 
 
 def _security_rules(region: _AzureRegion, group: str, rule: Json, *, builtin: bool) -> Iterator[SecurityRule]:
-    """Yield one rule per destination port range.
+    """Convert an NSG rule to one `SecurityRule` per destination port range.
 
     A rule limited to some nodes or source ports is kept if it allows and dropped if it denies. `_rule_gaps` reports it.
     """
@@ -423,7 +423,7 @@ def _rule_gaps(region: _AzureRegion) -> Iterator[Gap]:
 
 
 def _route_gaps(region: _AzureRegion) -> Iterator[Gap]:
-    """Report that a gateway may propagate a default route, unless the route table overrides or disables it."""
+    """Yield a gap if a gateway may propagate a default route that the nodes' route tables do not override."""
     overridden = all(
         table.get("disableBgpRoutePropagation") or any(ANYWHERE in _prefixes(route) for route in table["routes"])
         for table in region.node_tables

@@ -83,7 +83,7 @@ def client(service: str, region: str) -> Any:
 
 
 def require_lasting_credentials(until: datetime) -> None:
-    """Raise `ProvisionError` unless the credentials are known to be valid until then.
+    """Raise `ProvisionError` unless the AWS credentials are known to stay valid until the time `until`.
 
     Call it after a request, for which the SDK renews the credentials that it can.
     """
@@ -111,7 +111,7 @@ def tags_of(item: Mapping[str, Any]) -> dict[str, str]:
 
 @dataclass(frozen=True)
 class Ec2:
-    """One region's API, for one step."""
+    """A client for one region's AWS API, which uses the log and the deadline of one provisioning step."""
 
     region: str
     step: StepContext
@@ -167,7 +167,7 @@ class Ec2:
         )(attempt)
 
     def describe(self, plural: str, filters: Mapping[str, str] | None = None, **parameters: Any) -> list[Json]:
-        """Return the items of `describe_<plural>`; instances without their reservations."""
+        """Call EC2's `describe_<plural>` and return the listed resources. Instances come without reservations."""
         if filters:
             parameters["Filters"] = [{"Name": name, "Values": [value]} for name, value in filters.items()]
         response = self.call(f"describe_{plural}", **parameters)

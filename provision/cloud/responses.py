@@ -45,7 +45,7 @@ def match_planned_cidr(plan: RegionPlan, cidrs: Collection[IPv4Network]) -> IPv4
 def group_cidrs(
     group: str, members: Iterable[GroupMember], subnets: Mapping[str, IPv4Network]
 ) -> Iterator[IPv4Network]:
-    """Yield a group's addresses: a subnet's CIDR if all its instances are members, else the members' /32s."""
+    """Yield a security group's CIDRs: a whole subnet if all its instances are members, else the members' /32s."""
     instances = list(members)
     for subnet, cidr in subnets.items():
         in_subnet = [member for member in instances if member.subnet == subnet]

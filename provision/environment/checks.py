@@ -462,7 +462,7 @@ def _check_overlaps(environment: Environment) -> Iterator[Problem]:
 
 
 def _selects_by_node_cidr(environment: Environment) -> str:
-    """Return a setting that tells the regions' machines apart by `node_cidr` alone, or ""."""
+    """Return the name of a setting that needs a separate `node_cidr` in each region; "" if none is in use."""
     settings = {
         f"provider {environment.provider.kind}": environment.provider.kind != "attach",
         "underlay.cloud_facts": environment.underlay.cloud_facts,
@@ -473,7 +473,7 @@ def _selects_by_node_cidr(environment: Environment) -> str:
 
 
 def _pods_share_vpc(environment: Environment, region: RegionPlan) -> bool:
-    """Return whether pods may use part of the VPC: with native routing, and of the node subnet only as /32s."""
+    """Return whether a region's pod CIDR may overlap its VPC: unencapsulated, and in node subnets only as /32s."""
     return environment.encapsulation is Encapsulation.NONE and (
         region.block_size == ADDRESS_BITS or not overlaps(region.pod_cidrs, *region.node_cidrs)
     )

@@ -73,7 +73,7 @@ def _refuse(document: YamlDocument, problems: Iterable[Problem], guide: str = GU
 
 
 def _locate(document: YamlDocument, problem: Problem) -> Problem:
-    """Add the line, and the name of the region that the problem is in."""
+    """Return a validation error with its line number in the YAML file and the name of its region added."""
     name = None
     match problem.location:
         case ("regions", int(index), _, *_) if isinstance(region := document.data["regions"][index], dict):

@@ -59,7 +59,7 @@ class Environment(Plan, kw_only=True):
     addons: AddonSettings = setting("what provisioning installs in the clusters", default=AddonSettings())
 
     def __post_init__(self) -> None:
-        """Also apply the defaults that follow from the provider."""
+        """Apply the plan's defaults, and default `embedded_etcd` to true if the provider installs k3s."""
         super().__post_init__()
         if isinstance(self.provider, ProvisionedSettings) and self.embedded_etcd is None:
             self._fill(embedded_etcd=self.provider.distribution is Distribution.K3S)
@@ -70,7 +70,7 @@ class Environment(Plan, kw_only=True):
         return cls(**{field.name: getattr(plan, field.name) for field in fields(Plan)}, **access)
 
     def plan(self) -> Plan:
-        """Return the design alone, without the local paths, contexts and accounts that a recording must not hold."""
+        """Return the plan, without the local paths, contexts and accounts that a recording must not hold."""
         return replace(
             Plan(**{field.name: getattr(self, field.name) for field in fields(Plan)}),
             regions=tuple(map(self._region_plan, self.regions)),
@@ -89,7 +89,7 @@ class Environment(Plan, kw_only=True):
 
     @property
     def access_tier(self) -> Tier:
-        """`tier`; by default the lowest useful one for attached clusters, and secrets for those that we create."""
+        """The access tier: `tier` if set; else probes (or node-access if needed) when attached, otherwise secrets."""
         if self.tier:
             return DECLARABLE[self.tier]
         if not isinstance(self.provider, AttachSettings):
@@ -98,18 +98,18 @@ class Environment(Plan, kw_only=True):
 
     @property
     def outage_timer(self) -> bool:
-        """`outages.timer`; by default true for attached clusters only."""
+        """Whether a Job in the cluster also ends an outage: `outages.timer`, by default true only when attached."""
         return isinstance(self.provider, AttachSettings) if self.outages.timer is None else self.outages.timer
 
     @property
     def shared_disruption(self) -> tuple[SharedComponent, ...]:
-        """`outages.shared`; by default nothing in attached clusters, and everything in those that meshproof creates."""
+        """The shared components that a run may disrupt: `outages.shared`; by default none when attached, else all."""
         if self.outages.shared is not None:
             return self.outages.shared
         return () if isinstance(self.provider, AttachSettings) else get_args(SharedComponent)
 
     def with_soak(self, text: str) -> Environment:
-        """Return a copy with the value of `--soak`. Raises ProvisionError if it is invalid."""
+        """Return a copy whose `soak` is the duration `text`, such as "90s". Raises ProvisionError if it is invalid."""
         try:
             return replace(self, soak=adapter(Soak).validate_python(text))
         except ValueError:

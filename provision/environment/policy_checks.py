@@ -11,7 +11,7 @@ from meshproof.provision.environment.model import Environment
 
 
 def check_policy(environment: Environment) -> Iterator[Problem]:
-    """Validate the roles, the allowed flows and the namespace of the test pods."""
+    """Yield the errors in the environment file's `policy` and `flows` sections."""
     if environment.policy is not None:
         yield from _check_roles(
             environment.policy, for_database=bool(environment.database or environment.policy.all_flows)
@@ -26,7 +26,7 @@ def check_policy(environment: Environment) -> Iterator[Problem]:
 
 
 def check_declared_flow(plan: Plan, flow: DeclaredFlow, at: Location = ()) -> Iterator[Problem]:
-    """Validate the ends of a flow, and the keys that apply to only some flows."""
+    """Yield the errors in one entry of `flows`: an unknown source or target, or a key that does not apply to it."""
     source, target = FlowEnd.parse(flow.source), FlowEnd.parse(flow.target)
     roles, regions = (
         [role.name for role in (plan.policy or PolicyPlan()).roles],

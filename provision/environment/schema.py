@@ -19,7 +19,7 @@ class _FileSchema(GenerateJsonSchema):
     """Renders defaults in the environment file's notation."""
 
     def get_default_value(self, schema: Any) -> Any:
-        """Omit the default of a section, whose keys have their own, and of an empty list or mapping."""
+        """Return a key's default for the JSON schema; NoDefault for a whole section or an empty list."""
         default = super().get_default_value(schema)
         return NoDefault if default == () or isinstance(default, Section) else default
 
@@ -33,7 +33,7 @@ class _FileSchema(GenerateJsonSchema):
 
 
 def schema_text() -> str:
-    """Return the content of `SCHEMA_FILE`."""
+    """Return the JSON schema of the environment file as text, which is the content of `SCHEMA_FILE`."""
     schema = {"$schema": "https://json-schema.org/draft/2020-12/schema"} | adapter(Environment).json_schema(
         schema_generator=_FileSchema
     )

@@ -80,7 +80,7 @@ def _check_bgp(environment: Environment) -> Iterator[Problem]:
 
 
 def check_database(environment: Environment) -> Iterator[Problem]:
-    """Validate the ports, Secrets, survival goals and credentials."""
+    """Yield the errors in the environment file's `database` section: its ports, Secrets and credentials."""
     database, at = environment.database, ("database",)
     if database is None:
         return
@@ -121,7 +121,7 @@ def _check_access(access: AccessSettings, at: Location) -> Iterator[Problem]:
 
 
 def check_gate(environment: Environment) -> Iterator[Problem]:
-    """Report unknown and contradictory entries: a misspelt one would silently change what the gate requires."""
+    """Yield an error for each unknown or contradictory entry in the environment file's `scope` and `waivers`."""
     scope = environment.scope
     if not (scope.include or scope.exclude or environment.waivers):
         return

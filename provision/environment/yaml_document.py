@@ -136,7 +136,7 @@ def _syntax_problem(error: yaml.YAMLError, text: str) -> Problem:
 
 
 def _quote(excerpt: str, text: str) -> str:
-    """Quote part of a malformed file, unless the file may hold a secret: its extent is unknown without a parse."""
+    """Return an excerpt of a malformed file for an error message; a placeholder if the file may hold a secret."""
     keys = set(re.findall(r"([\w-]+)[\"']?\s*[:=]", text)) | set(re.findall(r"[\w-]+", excerpt))
     if any(map(_SECRET_KEY.match, keys - _NOT_SECRET)) or any(pattern.search(text) for pattern, _ in _SECRET_VALUES):
         return "(hidden: the file may hold a secret)"
@@ -144,7 +144,7 @@ def _quote(excerpt: str, text: str) -> str:
 
 
 def _child(node: yaml.Node, part: str | int) -> tuple[yaml.Node, yaml.Node] | None:
-    """Return the child as (node that gives its line, value node)."""
+    """Return (node with the line number, value node) for a key or index of a YAML node; None if it is absent."""
     if isinstance(node, yaml.SequenceNode) and isinstance(part, int) and part < len(node.value):
         return node.value[part], node.value[part]
     if isinstance(node, yaml.MappingNode):

@@ -11,7 +11,7 @@ SERVICE_ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount/"
 
 
 def request(method: str, path: str, body: Any = None, *, server: str = "", credentials: str = SERVICE_ACCOUNT) -> Any:
-    """Return the first JSON document of the response (of a watch, the first event); None if there is none.
+    """Send a Kubernetes API request, and return the response's first JSON document; None if it is empty.
 
     Args:
         method: PATCH sends a JSON merge patch.

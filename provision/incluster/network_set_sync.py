@@ -24,7 +24,7 @@ READY_PORT = 8081
 
 
 def addresses(pods: list[Any], cidr: str) -> list[str]:
-    """Return the /32s of non-terminated pods. A cluster is trusted only for its own pod CIDR."""
+    """Return the IPs of the pods that have not terminated, as /32s. Addresses outside `cidr` are ignored."""
     running = (pod["status"].get("podIP") for pod in pods if pod["status"].get("phase") not in ("Succeeded", "Failed"))
     return sorted({f"{address}/32" for address in running if address and ip_address(address) in ip_network(cidr)})
 
@@ -35,7 +35,7 @@ def _in_scope(pod: Any, source: dict[str, Any]) -> bool:
 
 
 def sync(source: dict[str, Any], written: threading.Event) -> None:
-    """List, write, wait for a change, and start over."""
+    """Keep one GlobalNetworkSet equal to the IPs of remote pods, forever. Set `written` after each update."""
     pods = f"/api/v1/pods?labelSelector={quote(source['selector'])}"
     for server in itertools.cycle(source["servers"]):
         remote = {"server": server, "credentials": source["credentials"]}
@@ -54,7 +54,7 @@ def sync(source: dict[str, Any], written: threading.Event) -> None:
 
 
 def main(sources: list[dict[str, Any]]) -> None:
-    """Sync each set in its own thread, and serve the readiness probe."""
+    """Sync each GlobalNetworkSet in its own thread, and serve the readiness probe once all are written."""
     written = {source["name"]: threading.Event() for source in sources}
     for source in sources:
         threading.Thread(target=sync, args=(source, written[source["name"]]), daemon=True).start()

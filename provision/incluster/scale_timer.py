@@ -12,7 +12,7 @@ from meshproof.provision.incluster.api import request
 
 
 def restore(path: str, replicas: int, uid: str, generation: int) -> None:
-    """Scale to `replicas` if the same workload is at zero, and log an edit. Raises OSError, also for a conflict."""
+    """Scale the workload at the API `path` to `replicas` if it is at zero and still has this UID. Raises OSError."""
     scale = request("GET", f"{path}/scale")  # first, so that its resourceVersion also protects the next request
     metadata = request("GET", path)["metadata"]
     if scale["spec"].get("replicas") or metadata["uid"] != uid:
@@ -23,7 +23,7 @@ def restore(path: str, replicas: int, uid: str, generation: int) -> None:
 
 
 def dry_run(path: str) -> None:
-    """Send the requests of `restore` without an effect."""
+    """Verify with a dry run that this pod may read and scale the workload at the API `path`. Raises OSError."""
     request("GET", path)
     scale = request("GET", f"{path}/scale")
     del scale["metadata"]["resourceVersion"]
@@ -31,7 +31,7 @@ def dry_run(path: str) -> None:
 
 
 def main(path: str, seconds: str = "", replicas: str = "", uid: str = "", generation: str = "") -> None:
-    """Run the dry run, or the timer. That retries for as long as the workload exists."""
+    """Scale a workload back after `seconds`, with retries while it exists. Without `seconds`, do a dry run."""
     if not seconds:
         dry_run(path)
         return

@@ -41,16 +41,16 @@ class ManagedResource:
 
     @property
     def environment(self) -> str:
-        """The name in the environment file."""
+        """The name of the environment that the resource belongs to."""
         return self.tags[ENVIRONMENT_TAG]
 
     @property
     def run(self) -> str:
-        """The id of the run that created it."""
+        """The id of the provisioning run that created the resource."""
         return self.tags[RUN_TAG]
 
     def expired(self, now: datetime) -> bool:
-        """Return whether `reap` may delete it. Without a valid RFC 3339 expiry it may not."""
+        """Return whether the time in the resource's expiry tag has passed; False if it is missing or invalid."""
         try:
             return datetime.fromisoformat(self.tags[EXPIRES_TAG]) <= now
         except (KeyError, TypeError, ValueError):
@@ -58,7 +58,7 @@ class ManagedResource:
 
 
 class PartialListError(CompoundError):
-    """Some regions could not be listed. `found` has the resources that were."""
+    """The cloud resources of some regions could not be listed. `found` has those that were listed."""
 
     def __init__(self, error: ProvisionError, found: list[ManagedResource]) -> None:
         super().__init__("not every region could be listed", [error])
@@ -66,7 +66,7 @@ class PartialListError(CompoundError):
 
 
 class Infrastructure(Protocol):
-    """One provider's part of the pipeline. All methods but `planned` raise `ProvisionError`."""
+    """Creates and deletes one provider's networks and machines. All but `planned` raise `ProvisionError`."""
 
     tools: tuple[str, ...]
     """Programs that must be on the PATH."""
@@ -81,7 +81,7 @@ class Infrastructure(Protocol):
         """Check quotas and machine types before the first resource is created."""
 
     def up(self, run: ProvisioningRun) -> dict[str, tuple[Host, ...]]:
-        """Create what is missing and return each region's hosts, the control plane first."""
+        """Create the missing networks and machines, and return each region's hosts, the control plane first."""
 
     def down(self, run_id: str) -> None:
         """Delete the run's resources and verify that none is left."""
@@ -93,7 +93,7 @@ def is_managed(tags: Mapping[str, str]) -> bool:
 
 
 def planned_nodes(region: RegionPlan) -> dict[str, IPv4Address]:
-    """Return private addresses by node name. They are fixed, so the cloud rejects a duplicate machine."""
+    """Return the fixed private IP of each planned node of a region, by name. The cloud rejects a duplicate."""
     return {name: region.node_cidr[offset] for offset, name in enumerate(node_names(region), FIRST_NODE)}
 
 

@@ -26,7 +26,7 @@ def hourly_cost(settings: CloudSettings, machines: int) -> float | None:
 
 
 def describe_cost(settings: CloudSettings, machines: int) -> str:
-    """Return the estimate in one line."""
+    """Return one line with the estimated cost of the machines in USD, per hour and for the whole TTL."""
     hourly, hours = hourly_cost(settings, machines), settings.ttl / timedelta(hours=1)
     if hourly is None:
         return f"unknown; set provider.machine_price to the hourly price of {settings.machine_type}"
@@ -34,7 +34,7 @@ def describe_cost(settings: CloudSettings, machines: int) -> str:
 
 
 def require_budget(settings: CloudSettings, machines: int) -> None:
-    """Raise `ProvisionError` unless the estimate for the whole TTL is known to be within `max_cost`."""
+    """Raise `ProvisionError` if `max_cost` is set, and the cost for the whole TTL is higher or unknown."""
     hourly = hourly_cost(settings, machines)
     if settings.max_cost and (hourly is None or hourly * (settings.ttl / timedelta(hours=1)) > settings.max_cost):
         raise ProvisionError(

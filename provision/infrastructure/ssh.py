@@ -17,7 +17,7 @@ from meshproof.provision.steps import Step, StepRunner
 
 @dataclass
 class SshInfrastructure:
-    """Implements `meshproof.provision.infrastructure.Infrastructure`."""
+    """The `Infrastructure` for existing SSH hosts, which it claims with a marker file and later resets."""
 
     environment: str
     settings: SshSettings
@@ -44,7 +44,7 @@ class SshInfrastructure:
         """Do nothing: the bootstrap stage checks the hosts."""
 
     def up(self, run: ProvisioningRun) -> dict[str, tuple[Host, ...]]:
-        """Claim the hosts."""
+        """Mark the hosts as owned by this provisioning run, and return them by region."""
         self._call("claim host", "claim", run.id)
         hosts: dict[str, tuple[Host, ...]] = {}
         for listed, remote in zip(self.settings.hosts, self._remotes().values(), strict=True):
@@ -52,7 +52,7 @@ class SshInfrastructure:
         return hosts
 
     def down(self, run_id: str) -> None:
-        """Reset the nodes of this run."""
+        """Remove Kubernetes from the hosts that this provisioning run has claimed."""
         self._call("remove Kubernetes", "release", run_id)
 
     def _call(self, name: str, function: str, run_id: str = "") -> list[str]:

@@ -45,7 +45,7 @@ class ProvisioningRun:
 
     @property
     def tags(self) -> dict[str, str]:
-        """The tags of every resource."""
+        """The tags that every cloud resource of this provisioning run gets."""
         name = self.environment
         return {ENVIRONMENT_TAG: name, RUN_TAG: self.id, EXPIRES_TAG: self.expires, OUTAGES_TAG: name}
 
@@ -74,7 +74,7 @@ class StateDirectory:
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Exclude other processes. Raises `ProvisionError` if one holds the lock."""
+        """Lock the state directory during the block. Raises `ProvisionError` if another process holds the lock."""
         try:
             self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
             self.path.chmod(0o700)
@@ -117,7 +117,7 @@ class StateDirectory:
         return RemoteHost.of(host, self.path / "host-keys" / f"{region}.{host.name}")
 
     def write_nodes(self, hosts: Mapping[str, Sequence[Host]]) -> None:
-        """Store the result of the infrastructure stage."""
+        """Store the addresses and the ssh command line of each host in nodes.json."""
         nodes = (
             NodeAccess(region, host.name, host.address, str(host.private_address), self.remote(region, host).command)
             for region in hosts

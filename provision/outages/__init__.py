@@ -31,7 +31,7 @@ class OutageRequest:
 
 
 class RollbackRemark(str):
-    """The line of a rollback that found an edit by somebody else. Unlike other lines, it belongs in the report."""
+    """A rollback's message that somebody else edited the workload. Unlike its other messages, it is reported."""
 
     __slots__ = ()
 
@@ -44,7 +44,7 @@ class Outages(Protocol):
         """The available outage modes."""
 
     def dry_run(self, request: OutageRequest) -> Sequence[Established]:
-        """Return what is established about the targets, or raise the OutageError of `begin`. Nothing is changed."""
+        """Check an outage's preconditions without a change, and return the confirmed ones. Raises OutageError."""
 
     def begin(self, request: OutageRequest, precondition: Callable[[], None]) -> tuple[PodTermination, ...]:
         """Heal any abandoned outage, inject this one, and wait until it takes effect.
@@ -60,7 +60,7 @@ class Outages(Protocol):
         """
 
     def try_restart(self, request: OutageRequest, region: str, pod: str, precondition: Callable[[], None]) -> None:
-        """Restart the named database pod of a region that the outage will kill, and wait until it is Ready.
+        """Restart one database pod as a trial before the outage kills its region, and wait until it is Ready.
 
         Raises:
             OutageError: a precondition of the outage fails, so nothing was restarted; or the pod did not return.
@@ -93,7 +93,7 @@ class OutageError(ProvisionError):
 
 @contextmanager
 def establishing(where: str) -> Iterator[None]:
-    """Refuse the outage with an OutageError if a precondition in the block is false, or cannot be evaluated."""
+    """Raise OutageError if the block finds a precondition of an outage false, or cannot evaluate it."""
     try:
         with reading("an object that the outage concerns"):
             yield

@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class StoppedInstances:
-    """Instances to stop, and to start again."""
+    """A power outage of one region's EC2 instances: `inject` stops them, and `apply` starts them again."""
 
     kind: ClassVar[str] = "aws-instances"
 
@@ -33,12 +33,12 @@ class StoppedInstances:
     instances: list[str]
 
     def verify(self, ec2: Ec2) -> None:
-        """Try the rollback as a dry run."""
+        """Verify with a dry run that the instances may be started and untagged again."""
         _dry_run(ec2, "start_instances", InstanceIds=self.instances)
         _dry_run(ec2, "delete_tags", Resources=self.instances, Tags=[{"Key": ROLLBACK_TAG}])
 
     def inject(self, ec2: Ec2, environment: str) -> None:
-        """Stop without a shutdown of the operating system, like a power failure."""
+        """Tag the instances for rollback, and stop them without an OS shutdown, like a power failure."""
         ec2.call("create_tags", Resources=self.instances, Tags=[{"Key": ROLLBACK_TAG, "Value": environment}])
         ec2.call("stop_instances", InstanceIds=self.instances, Force=True, SkipOsShutdown=True)
         ec2.wait_for_state(self.instances, "stopped")
@@ -56,7 +56,7 @@ class StoppedInstances:
 
 @dataclass(frozen=True)
 class DenyEntries:
-    """Network ACL entries to create, and to delete again; each holds the parameters of CreateNetworkAclEntry."""
+    """Network ACL deny entries that isolate one region: `inject` creates them, and `apply` deletes them."""
 
     kind: ClassVar[str] = "aws-network-acl"
 
@@ -65,7 +65,7 @@ class DenyEntries:
     entries: list[Json]
 
     def verify(self, ec2: Ec2) -> None:
-        """Try the rollback as a dry run."""
+        """Verify with a dry run that the network ACL entries and their rollback tags may be deleted."""
         for acl, tags in self._tags().items():
             _dry_run(ec2, "delete_network_acl_entry", NetworkAclId=acl, RuleNumber=1, Egress=False)
             _dry_run(ec2, "delete_tags", Resources=[acl], Tags=[{"Key": ROLLBACK_TAG}, *tags])
@@ -112,21 +112,21 @@ class DenyEntries:
 
 @dataclass(frozen=True)
 class AwsOutages:
-    """Outages of the instances that carry the opt-in tag with the plan's name."""
+    """Plans power and isolation outages of the EC2 instances that are opted in by a tag with the plan's name."""
 
     plan: Plan
     account: str
 
     @property
     def planners(self) -> dict[OutageMode, OutagePlanner]:
-        """The planner of each supported mode."""
+        """By supported outage mode, the function that returns the steps of such an outage."""
         return {
             OutageMode.POWER: partial(self._plan_steps, self._power),
             OutageMode.ISOLATION: partial(self._plan_steps, self._isolation),
         }
 
     def recorded_rollbacks(self, mode: OutageMode, region: str) -> list[Rollback]:
-        """Return what the tags say must be rolled back in a region. Raises OutageError."""
+        """Return a region's pending rollbacks of one outage mode, read from AWS tags. Raises OutageError."""
         tagged = {f"tag:{ROLLBACK_TAG}": self.plan.name}
 
         def read(ec2: Ec2) -> list[Rollback]:

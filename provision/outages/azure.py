@@ -51,7 +51,7 @@ class StoppedMachines:
 
     @property
     def tags(self) -> Tags:
-        """The record of this rollback."""
+        """The Azure tags that mark the VMs as to be started again, by resource id."""
         return {machine: {ROLLBACK_TAG: "start"} for machine in self.machines}
 
     def apply(self) -> str:
@@ -63,7 +63,7 @@ class StoppedMachines:
 
 @dataclass(frozen=True)
 class DeletedPeerings:
-    """Both ends of each of a region's peerings, as `az network vnet list` printed them before the outage."""
+    """The rollback that recreates a region's VNet peerings. `ends` has both ends of each, as az listed them."""
 
     kind: ClassVar[str] = "azure-peerings"
     actions: ClassVar[tuple[str, ...]] = (
@@ -79,7 +79,7 @@ class DeletedPeerings:
 
     @property
     def tags(self) -> Tags:
-        """The record of this rollback: "REGION NAME FLAG..." for each end, on its VNet."""
+        """The Azure tags that record how to recreate each peering end ("REGION NAME FLAG..."), by VNet id."""
         tags: Tags = {}
         for end in self.ends:
             vnet, _, name = end["id"].rsplit("/", 2)
@@ -120,11 +120,11 @@ class AzureOutages:
 
     @property
     def planners(self) -> dict[OutageMode, OutagePlanner]:
-        """The planner of each supported mode."""
+        """By supported outage mode, the function that returns the steps of such an outage."""
         return {OutageMode.POWER: self._power, OutageMode.ISOLATION: self._isolation}
 
     def recorded_rollbacks(self, mode: OutageMode, region: str) -> list[Rollback]:
-        """Return what the tags say must be rolled back for a region. Raises OutageError."""
+        """Return a region's pending rollbacks of one outage mode, read from Azure tags. Raises OutageError."""
         if mode is OutageMode.ISOLATION:
             ends = list(_recorded_ends(self._opted_in("network", "vnet", "list"), region))
             return [DeletedPeerings(self.subscription, region, ends)] if ends else []
@@ -133,7 +133,7 @@ class AzureOutages:
         return [StoppedMachines(self.subscription, region, machines)] if machines else []
 
     def _power(self, request: OutageRequest) -> OutageSteps:
-        """Power off. Deallocation would shut the guest down cleanly, erase local disks and release the capacity."""
+        """Plan to power off the regions' VMs. Deallocation would shut them down cleanly and erase local disks."""
         ids = [vm["id"] for vm in self._opted_in("vm", "list") if vm["location"] in request.regions]
         machines = _run(
             "prepare outage", self.subscription, lambda az: az.for_each(ids, "vm", "show", "--show-details")

@@ -21,7 +21,7 @@ TIMEOUT = 600
 
 
 def run_steps(name: str, actions: dict[str, Callable[[StepContext], T]]) -> list[T]:
-    """Run one step for each key, concurrently. Raises `OutageError`."""
+    """Run the actions concurrently as logged steps, and return their results in order. Raises `OutageError`."""
     runner = StepRunner(state_home() / "logs", NoProgress())
     try:
         return runner.run(Step(name, scope, action, TIMEOUT) for scope, action in actions.items())

@@ -31,7 +31,7 @@ from meshproof.provision.outages.replicas import (
 
 
 def component_ttl(plan: Plan) -> timedelta:
-    """Return the time after which a timer restores a component."""
+    """Return how long a Deployment such as CoreDNS may stay at zero before the outage timer scales it back."""
     return timedelta(minutes=3) + 4 * plan.budgets.convergence
 
 
@@ -71,7 +71,7 @@ def plan_scale_down(
 
 
 def plan_pod_deletion(handle: ClusterHandle, pods: Sequence[KubeObject], *, grace_seconds: int) -> OutageSteps:
-    """Plan to delete stateless pods. The guard refuses that unless they would be recreated unchanged."""
+    """Return the steps that delete stateless pods, after verifying that they would be recreated unchanged."""
 
     def inject() -> tuple[()]:
         delete_pods(handle, pods, grace=grace_seconds)
@@ -81,7 +81,7 @@ def plan_pod_deletion(handle: ClusterHandle, pods: Sequence[KubeObject], *, grac
 
 
 def plan_database_pod_deletion(fleet: Fleet, region: str) -> OutageSteps:
-    """Plan to delete a region's first database pod. The guard refuses that unless it would return with its data."""
+    """Return the steps that delete a region's first database pod, after verifying that it would keep its data."""
     target = find_database_pods(fleet.cluster(region), database_of(fleet.plan), limit=1)
 
     def inject() -> tuple[()]:

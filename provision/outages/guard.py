@@ -164,19 +164,19 @@ class Guard:
             self.heal()
 
     def require_permission(self) -> None:
-        """Raise OutageError if this run may not inject, by what it knows or by a new reading of the prerequisites."""
+        """Raise OutageError if this run may not inject a fault, after observing the fault's prerequisites again."""
         self.require_no_refusal()
         if reason := self._read_again():
             raise OutageError(f"no fault was injected: {reason}")
 
     def require_no_refusal(self) -> None:
-        """Raise OutageError if what the run knows already forbids a fault. It spares the waits before `begin`."""
+        """Raise OutageError if disruption is not allowed, or the run already knows a reason to inject no fault."""
         allowed = Capability.DISRUPTION in self.fleet.capabilities
         if reason := self._refusal() if allowed else "it needs --allow-disruption":
             raise OutageError(f"no fault was injected: {reason}")
 
     def _check(self, steps: OutageSteps, ttl: timedelta, precondition: Callable[[], None]) -> None:
-        """Check what takes long first, so that the database's health and its pods are as recent as possible."""
+        """Verify the Lease, the rollbacks, the database's health and the targets of a fault, the slow checks first."""
         self._lease.confirm(rollback_deadline(ttl))  # may wait for an API server
         steps.verify_rollback(rollback_deadline(ttl))
         self.require_permission()
@@ -207,7 +207,7 @@ def rollback_deadline(ttl: timedelta) -> datetime:
 
 
 class GuardedOutages:
-    """Implements `meshproof.provision.outages.Outages` for the modes that have a planner and that the fleet allows."""
+    """The `Outages` that injects through a `Guard`, in the modes that have a planner and that the fleet allows."""
 
     def __init__(self, guard: Guard, planners: Mapping[OutageMode, OutagePlanner]) -> None:
         fleet = guard.fleet
@@ -221,7 +221,7 @@ class GuardedOutages:
         return frozenset(self._planners)
 
     def dry_run(self, request: OutageRequest) -> Sequence[Established]:
-        """Plan the outage, and verify its rollback and its targets."""
+        """Check an outage's rollback and targets without a change, and return the confirmed preconditions."""
         steps = self._plan(request)
         steps.verify_rollback(rollback_deadline(request.ttl))
         return steps.verify_targets()
@@ -229,11 +229,11 @@ class GuardedOutages:
     def begin(
         self, request: OutageRequest, precondition: Callable[[], None] = lambda: None
     ) -> tuple[PodTermination, ...]:
-        """Inject the outage through the guard."""
+        """Check the preconditions, inject the outage, and return how its gracefully stopped pods terminated."""
         return self._guard.begin(str(request), partial(self._plan, request), ttl=request.ttl, precondition=precondition)
 
     def try_restart(self, request: OutageRequest, region: str, pod: str, precondition: Callable[[], None]) -> None:
-        """Restart one pod through the guard, with the preconditions of the outage itself."""
+        """Restart one database pod as a trial before an outage, under the preconditions of that outage."""
 
         def plan() -> OutageSteps:
             outage = self._plan(request)
@@ -259,7 +259,7 @@ class GuardedOutages:
         return self._guard.heal()
 
     def abort(self) -> None:
-        """Roll back during the injection."""
+        """Apply the outage's rollbacks while another thread is still in `begin`, which must then call `heal`."""
         self._guard.abort()
 
     def restore_region(self, region: str) -> tuple[str, ...]:

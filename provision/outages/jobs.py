@@ -65,12 +65,12 @@ def delete_job(api: Cluster, namespace: str, name: str) -> None:
 
 
 def outage_pods(api: Cluster, namespace: str, name: str) -> list[KubeObject]:
-    """Return the pods of `pod_template`. Raises ApiError."""
+    """Return the pods in a namespace whose outage label has the value `name`. Raises ApiError."""
     return api.items(f"/api/v1/namespaces/{namespace}/pods", labelSelector=f"{LABEL}={name}")
 
 
 def is_running(pod: KubeObject) -> bool:
-    """Return whether its container runs and it is not being deleted."""
+    """Return whether a pod has a running container and is not being deleted."""
     statuses = pod["status"].get("containerStatuses", ())
     return any("running" in status["state"] for status in statuses) and not pod["metadata"].get("deletionTimestamp")
 
@@ -78,7 +78,7 @@ def is_running(pod: KubeObject) -> bool:
 def wait_for_pods(
     api: Cluster, namespace: str, name: str, count: int, *, remedy: str, image_key: str = "probes.image"
 ) -> list[KubeObject]:
-    """Return the pods once `count` of them run. `image_key` is the key that sets their image.
+    """Wait until `count` pods with the outage label `name` run, and return them. Errors name `image_key`.
 
     Raises:
         OutageError: a container or an image pull failed, or they did not start within `START_TIMEOUT`.
@@ -109,7 +109,7 @@ def _statuses(pod: KubeObject) -> list[KubeObject]:
 
 
 def _failure(pod: KubeObject) -> str:
-    """Return the last line of a container that has failed; "" if none has."""
+    """Return the last line of the termination message, or the exit code, of a pod's failed container; or ""."""
     for status in _statuses(pod):
         terminated = status["state"].get("terminated") or status.get("lastState", {}).get("terminated") or {}
         if terminated.get("exitCode"):

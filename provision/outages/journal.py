@@ -50,7 +50,7 @@ class Rollback(Protocol):
 
     @property
     def region(self) -> str:
-        """The region that it restores; "" if it is not specific to one."""
+        """The region that the rollback restores; "" if it is not specific to one."""
 
     def apply(self) -> str:
         """Roll back idempotently, verify the result, and describe it in one line. Raises `OutageError`."""
@@ -108,7 +108,7 @@ class JournalEntry:
 
 @dataclass(frozen=True)
 class Journal:
-    """The journal of one environment."""
+    """A local file that records an outage and its rollbacks, so that another process can undo it."""
 
     path: Path
 
@@ -118,7 +118,7 @@ class Journal:
         self._store(JournalEntry(environment, str(outage), Process.of(os.getpid()), begun, rollbacks))
 
     def read(self) -> JournalEntry | None:
-        """Return the entry, if any. Raises `OutageError` if the file is unreadable or corrupt."""
+        """Return the recorded outage, or None. Raises `OutageError` if the file is unreadable or corrupt."""
         try:
             data = json.loads(self.path.read_bytes())
             return JournalEntry(
@@ -142,7 +142,7 @@ class Journal:
 
     @property
     def summary(self) -> str:
-        """A one-line description of the entry; "" if there is none."""
+        """A one-line description of the recorded outage, or of why it cannot be read; "" if there is none."""
         try:
             entry = self.read()
         except OutageError as error:
@@ -177,7 +177,7 @@ class Journal:
         return (f"{entry.outage}: over", *healed) if is_over else tuple(healed)
 
     def read_inactive(self) -> JournalEntry | None:
-        """Return the entry, if any. Raises `OutageError` if it is unreadable, or another live process owns it."""
+        """Return the recorded outage, or None. Raises `OutageError` if unreadable or another live process owns it."""
         entry = self.read()
         if entry and entry.has_other_live_owner:
             raise OutageError(
@@ -236,7 +236,7 @@ def journal_of(fleet: Fleet) -> Journal:
 
 
 def run_journal(fleet: Fleet, run: str) -> Journal:
-    """Return the journal of a run's probe pods. Unlike outages, runs may be concurrent."""
+    """Return the journal that records how to delete one run's probe pods. Each run has its own."""
     return Journal(journal_of(fleet).path.with_suffix(RUNS_SUFFIX) / f"{run}.json")
 
 
@@ -246,7 +246,7 @@ def run_journals(fleet: Fleet) -> list[Journal]:
 
 
 def run_journals_of(environment: str) -> list[Journal]:
-    """Return the run journals of all environments with this name."""
+    """Return the journals of probe pods that runs have not removed, in all environments with this name."""
     managed = [
         (folder / JOURNAL_FILE).with_suffix(RUNS_SUFFIX)
         for folder in _state_directories()

@@ -65,7 +65,7 @@ class KubernetesOutages:
 
     @property
     def planners(self) -> dict[OutageMode, OutagePlanner]:
-        """The planner of each supported mode."""
+        """By supported outage mode, the function that returns the steps of such an outage."""
         partitions = PARTITION_MODES if self._fleet.partition_image else ()
         return {
             **dict.fromkeys(partitions, with_verified_pods(self._fleet, partial(plan_partition, self._fleet))),
@@ -76,7 +76,7 @@ class KubernetesOutages:
         }
 
     def _all_pods(self, request: OutageRequest) -> OutageSteps:
-        """Pause any operator, kill all database pods, scale their StatefulSets to zero, and delete them."""
+        """Plan to pause any operator, kill the regions' database pods, and scale their StatefulSets to zero."""
         rollbacks = tuple(
             with_timer(self._fleet, controller)
             for region in request.regions
@@ -155,7 +155,7 @@ class KubernetesOutages:
         return workloads
 
     def _first_pods(self, request: OutageRequest, *, killed: bool) -> OutageSteps:
-        """Delete each region's first database pod, after a SIGKILL if `killed`."""
+        """Plan to delete each region's first database pod, after a SIGKILL if `killed`."""
         targets: list[TargetPods] = []
 
         def verify_targets() -> list[Established]:
@@ -182,7 +182,7 @@ class KubernetesOutages:
         restart_database_pod(self._fleet, region, pod)
 
     def _routing(self, request: OutageRequest) -> OutageSteps:
-        """Delete the mesh control plane's pods; their controllers recreate them."""
+        """Plan to delete the regions' route reflector or clustermesh-apiserver pods, which are then recreated."""
         targets: list[TargetPods] = []
 
         def verify_targets() -> list[Established]:
@@ -202,7 +202,7 @@ class KubernetesOutages:
 
 
 def with_verified_pods(fleet: Fleet, planner: OutagePlanner) -> OutagePlanner:
-    """Extend the planner of a power loss or a partition, which knows nothing of the database's pods.
+    """Wrap the planner of a power loss or partition, adding safety checks and a trial restart of database pods.
 
     After a power loss, Kubernetes restarts or replaces them, as after a deletion.
     """
@@ -244,7 +244,7 @@ def routing_pods(fleet: Fleet, region: str) -> TargetPods:
 
 
 def _cni_namespace(fleet: Fleet, region: str, *, candidates: set[str]) -> str:
-    """Choose among the namespaces that have pods with the CNI's label, which any team can copy."""
+    """Return the CNI's namespace among `candidates`, which have pods with its label. Raises OutageError if unsure."""
     planned = fleet.plan.cni_settings.namespace
     matching = candidates & {planned} if planned else (candidates.intersection(SYSTEM_NAMESPACES) or candidates)
     if len(matching) != 1:

@@ -52,7 +52,7 @@ class LeaseHeldError(OutageError):
 
 
 class DisruptionLease:
-    """The Leases of some clusters, for one holder. Any process of the holder's run may use its own instance.
+    """A lock that admits one disruptive run at a time: a Lease in each cluster, which also stores rollbacks.
 
     Args:
         clusters: the clusters.
@@ -77,7 +77,7 @@ class DisruptionLease:
 
     @contextmanager
     def taken_over(self, leases: Iterable[tuple[ClusterHandle, KubeObject]]) -> Iterator[None]:
-        """Hold the Leases that `wait_for_expiry` returned during the block. One that has changed since is refused."""
+        """Take and renew expired Leases during the block. Raises OutageError if one has changed since it was read."""
         with ExitStack() as stack:
             for handle, expired in leases:
                 stack.callback(self._release, handle)  # first, because the response may be lost
@@ -103,11 +103,11 @@ class DisruptionLease:
         self._edit_records(rollbacks, add=True)
 
     def forget(self, rollbacks: Sequence[Rollback]) -> None:
-        """Remove rollbacks that have been applied. Raises OutageError."""
+        """Remove rollbacks that have been applied from the Leases of their clusters. Raises OutageError."""
         self._edit_records(rollbacks, add=False)
 
     def pending(self, handle: ClusterHandle) -> list[Rollback | OutageError]:
-        """Return the `rollbacks_in` a cluster's Lease, unless another holder has inherited them. Raises OutageError."""
+        """Return the rollbacks recorded in a cluster's Lease; none if it has another holder. Raises OutageError."""
         lease = read_lease(handle, RENEW_INTERVAL)
         return rollbacks_in(lease, handle) if _holder_of(lease) == self._holder else []
 
@@ -199,7 +199,7 @@ def read_lease(handle: ClusterHandle, within: timedelta = timedelta(0)) -> KubeO
 
 
 def lease_in_use(api: Cluster) -> str:
-    """Describe a Lease that has a holder or records, readable or not; "" for any other, or none. Raises ApiError."""
+    """Return a line if a cluster's outage Lease has a holder or rollbacks, and otherwise "". Raises ApiError."""
     lease = _read(api)
     if holder := _holder_of(lease):
         return f"{_describe(api.region)} is held by {holder}"
@@ -223,7 +223,7 @@ def deletion_command(handle: ClusterHandle) -> str:
 
 
 def wait_for_expiry(handle: ClusterHandle, within: timedelta = timedelta(0)) -> KubeObject:
-    """Return a cluster's Lease, or {}, once it has expired. Raises LeaseHeldError as soon as it is renewed."""
+    """Wait until a cluster's outage Lease has expired and return it, or {}. Raises LeaseHeldError on a renewal."""
     first = read_lease(handle, within)
     if not _holder_of(first):
         return first

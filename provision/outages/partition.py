@@ -34,7 +34,7 @@ _RUN_NFT = 'printf "%s\\n" "$0" | nft -f -'
 
 @dataclass(frozen=True)
 class NftPartition:
-    """The rollback. `name` is that of the DaemonSet, of the Job that owns it, and of the nftables table."""
+    """The rollback of a region's nftables partition. `name` is that of its DaemonSet, Job and nftables table."""
 
     kind: ClassVar[str] = "partition"
 
@@ -50,7 +50,7 @@ class NftPartition:
         return ClusterHandle(self.region, self.kubeconfig, self.context)
 
     def apply(self) -> str:
-        """Delete the table on every node, then the DaemonSet. Raises OutageError."""
+        """End the partition: delete its nftables table on every node, then its DaemonSet. Raises OutageError."""
         with connected(self.handle, OutageError) as api:
             pods = filter(jobs.is_running, jobs.outage_pods(api, self.namespace, self.name))
             _run_nft([(self, pod) for pod in pods], f"add table ip {self.name}\ndelete table ip {self.name}")
@@ -113,7 +113,7 @@ def ruleset(plan: Plan, request: OutageRequest, table: str) -> str:
 
 
 def _deploy(fleet: Fleet, partition: NftPartition, lifetime: int) -> list[KubeObject]:
-    """Start a pod on every node. A DaemonSet has no TTL, so a Job without pods owns it and expires in its place."""
+    """Start a partition pod on every node and return the pods. A Job owns their DaemonSet, so that it expires."""
     name, namespace, template = partition.name, partition.namespace, partition_template(fleet, partition.name)
     unused = template | {"spec": template["spec"] | {"restartPolicy": "Never"}}
     with connected(partition.handle, OutageError) as api:

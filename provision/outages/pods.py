@@ -140,7 +140,7 @@ def require_secrets(fleet: Fleet, targets: Iterable[TargetPods]) -> list[Establi
 
 
 def require_rest(fleet: Fleet, *, lost: Collection[str] = ()) -> list[Established]:
-    """Verify that no maintenance concerns the database pods outside the `lost` regions. Raises OutageError."""
+    """Raise OutageError if a rollout, scale-down, drain or eviction may stop a database pod outside `lost`."""
     established = []
     for handle in fleet.clusters:
         if handle.region not in lost:
@@ -223,7 +223,7 @@ def _watch_termination(targets: TargetPods) -> list[PodTermination]:
 
 
 def _termination(targets: TargetPods, pod: KubeObject, seconds: float | None) -> PodTermination:
-    """Read the last status of the database container."""
+    """Return how a deleted pod ended, with the exit code in the last status of its database container."""
     region, name = targets.handle.region, targets.container(pod)
     states = {status["name"]: status for status in pod.get("status", {}).get("containerStatuses") or ()}
     terminated = states.get(name, {}).get("state", {}).get("terminated") or {}
@@ -241,7 +241,7 @@ def _grace_period(pod: KubeObject) -> float:
 
 
 def require_shells(targets: Iterable[TargetPods]) -> None:
-    """Raise the OutageError of `kill_all` for a pod that has no shell or uses hostPID. Nothing is killed."""
+    """Raise OutageError if a target pod cannot be killed by exec, because it has no shell or uses hostPID."""
     for target in targets:
         for pod in target.pods:
             with _shell(target.handle, pod, target.container(pod)):
@@ -330,7 +330,7 @@ def _has_died(handle: ClusterHandle, pod: KubeObject, container: str) -> bool:
 
 @contextmanager
 def _shell(handle: ClusterHandle, pod: KubeObject, container: str) -> Iterator[ExecStream]:
-    """Start `SCRIPT`, which blocks until it reads a line. Raises OutageError."""
+    """Yield a shell in a container that kills all its processes once it is sent a line. Raises OutageError."""
     name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
     where = f"{handle.region}: pod {name} in namespace {namespace}"
     if pod["spec"].get("hostPID"):

@@ -51,18 +51,18 @@ CLOUD_KINDS = {
 
 
 class CloudOutages(Protocol):
-    """The outages of one cloud account."""
+    """Plans the outages in one AWS or Azure account, and finds their pending rollbacks."""
 
     @property
     def planners(self) -> dict[OutageMode, OutagePlanner]:
-        """The planner of each supported mode."""
+        """By supported outage mode, the function that returns the steps of such an outage."""
 
     def recorded_rollbacks(self, mode: OutageMode, region: str) -> list[Rollback]:
-        """Return what the tags say must be rolled back for a region. Raises OutageError."""
+        """Return a region's pending rollbacks of one outage mode, read from cloud tags. Raises OutageError."""
 
 
 def cloud_outages(fleet: Fleet) -> CloudOutages:
-    """Return the outages of the fleet's cloud account, which must be set. Only that cloud's client is imported."""
+    """Return the AWS or Azure outage planner for the fleet's cloud account, which must be set."""
     assert fleet.cloud_account is not None
     if fleet.cloud_account.cloud == "aws":
         from meshproof.provision.outages.aws import AwsOutages
@@ -112,14 +112,14 @@ class Recovery:
         return self
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
-        """Wait only now, because the pods of one region may need those of another. Then release the Leases."""
+        """Wait for the restored pods and delete their rollback records, unless the block failed. Release the Leases."""
         with self._leases:
             if error_type is None and not self._dry_run:
                 self._forget_restored()
 
     @contextmanager
     def attempt(self, drop_command: str = "") -> Iterator[None]:
-        """Record an OutageError of the block, and go on."""
+        """Catch an OutageError of the block, and append it to `errors` with `drop_command` in its remedy."""
         try:
             yield
         except OutageError as error:
@@ -179,7 +179,7 @@ class Recovery:
         self.errors += (error for _, error in map_concurrently(wait, fleet.clusters, catch=OutageError) if error)
 
     def _with_own_credentials(self, rollback: Rollback) -> Rollback:
-        """Return the rollback with this process's kubeconfig. That of its run may have expired or been revoked."""
+        """Return a rollback with this process's kubeconfig in place of the recorded one, which may have expired."""
         fields = to_json(rollback)
         for handle in self._fleet.clusters if self._fleet else ():
             if (handle.region, handle.context) == (rollback.region, fields.get("context")):
@@ -187,7 +187,7 @@ class Recovery:
         return rollback
 
     def _heal_clusters(self, clusters: Sequence[ClusterHandle], within: timedelta) -> dict[ClusterHandle, OutageError]:
-        """Heal the clusters that answer, each by itself, and return the errors of the others."""
+        """Apply the rollbacks in each cluster's expired Lease; return the errors of the clusters that do not answer."""
         results = map_concurrently(partial(wait_for_expiry, within=within), clusters, catch=OutageError)
         errors = {handle: result for handle, result in results if isinstance(result, OutageError)}
         if held := [error for error in errors.values() if isinstance(error, LeaseHeldError)]:
@@ -280,7 +280,7 @@ def recorded_outages(fleet: Fleet) -> list[str]:
 
 @contextmanager
 def exclusive_disruption(fleet: Fleet, holder: str, given_up: Callable[[], Container[str]] = tuple) -> Iterator[None]:
-    """Hold the Lease for a run. Roll back what earlier runs have left first, and what this one has left last.
+    """Hold the outage Lease during the block. Roll back leftover outages before the block and after it.
 
     `given_up` returns the regions that became unreachable before the run's first disruption, and so have no rollback.
 

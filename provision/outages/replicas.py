@@ -146,7 +146,7 @@ class RestoreReplicas:
         return f"{kubectl} scale {self.resource} {self.name} --replicas={self.replicas}"
 
     def change_of(self, current: KubeObject, *, scaled_down: bool) -> str:
-        """Describe what others have done to the workload before or, with `scaled_down`, after the outage's change."""
+        """Describe how someone else has changed the workload since the outage was planned; "" if nobody has."""
         generation, replicas = (self.generation + 1, 0) if scaled_down else (self.generation, self.replicas)
         if current["metadata"]["uid"] != self.uid:
             return "it has been deleted and created again"
@@ -158,7 +158,7 @@ class RestoreReplicas:
 
 
 def require_named_by_file(fleet: Fleet, workload: RestoreReplicas) -> None:
-    """Raise OutageError unless an outage of this environment could have scaled the workload from that count."""
+    """Raise OutageError unless a rollback's workload and replica count fit the environment file."""
     plan, region = fleet.plan, workload.region
     database = database_of(plan)
     if workload.resource == STATEFUL_SETS:
@@ -184,7 +184,7 @@ def _is_database(database: DatabasePlan, workload: RestoreReplicas) -> bool:
 
 
 def with_timer(fleet: Fleet, workload: RestoreReplicas) -> RestoreReplicas:
-    """Name a timer if the fleet uses them, so that the journal knows the Job before it exists."""
+    """Return the rollback with the name of its future timer Job; unchanged if the fleet uses no outage timer."""
     if not fleet.outage_timer:
         return workload
     return replace(workload, timer=jobs.unique_name("timer"), timer_namespace=fleet.outage_namespace)
@@ -259,7 +259,7 @@ def snapshot_replicas(handle: ClusterHandle, namespace: str, resource: str, name
 
 
 def require_timers(fleet: Fleet, workloads: Iterable[RestoreReplicas]) -> None:
-    """Raise OutageError if a timer has fired or stopped since it was started."""
+    """Raise OutageError if the timer Job that would scale one of these workloads back no longer runs."""
     for workload in workloads:
         if not workload.timer:
             continue
@@ -270,7 +270,7 @@ def require_timers(fleet: Fleet, workloads: Iterable[RestoreReplicas]) -> None:
 
 
 def verify_scaling(fleet: Fleet, workloads: Iterable[RestoreReplicas]) -> None:
-    """Raise OutageError unless `heal` would accept each rollback, and it passes a dry run."""
+    """Raise OutageError unless each workload fits the environment file, and scaling it back passes a dry run."""
     for workload in workloads:
         require_named_by_file(fleet, workload)
         with connected(workload.handle, OutageError) as api:
@@ -356,7 +356,7 @@ def _scale(api: Cluster, path: str, current: KubeObject, replicas: int) -> None:
 
 
 def _despite_conflicts(change: Callable[[], T]) -> T:
-    """Repeat a read and a conditional write. A controller's status update also causes a conflict."""
+    """Call `change` again while it fails with 409 Conflict, as after a status update, and return its result."""
 
     def is_conflict(error: BaseException) -> bool:
         return isinstance(error, ApiError) and error.status == HTTPStatus.CONFLICT

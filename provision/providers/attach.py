@@ -53,7 +53,7 @@ CNI_CAPABILITIES = {
 
 @dataclass(frozen=True)
 class AttachProvider:
-    """Implements `meshproof.provision.provider.Provider` without creating or deleting resources.
+    """The `Provider` for existing clusters. It creates and deletes no resources.
 
     Attributes:
         unreachable: the clusters to go on without.
@@ -108,7 +108,7 @@ class AttachProvider:
         """Do nothing: the probe runtime removes its own objects."""
 
     def outages(self, guard: Guard) -> Outages:
-        """Combine cloud and Kubernetes outages. For isolation, Kubernetes takes precedence because it has a timer."""
+        """Return the injector of cloud and Kubernetes outages. If both can isolate a region, Kubernetes does."""
         return GuardedOutages(guard, cloud_planners(guard.fleet) | KubernetesOutages(guard.fleet).planners)
 
     def networks(self, fleet: Fleet) -> CloudNetworks:
@@ -196,7 +196,7 @@ def capabilities(environment: Environment) -> frozenset[Capability]:
 
 
 def cloud_account(environment: Environment) -> CloudAccount | None:
-    """Convert `outages.cloud`, if set."""
+    """Return the cloud account and its allowed outage modes from `outages.cloud`; None if that is not set."""
     if (section := environment.outages.cloud) is None:
         return None
     cloud, account = ("aws", section.account) if section.account else ("azure", str(section.subscription))
@@ -238,7 +238,7 @@ def require_declared_federation(environment: Environment, handles: Iterable[Clus
 
 
 def database_access(environment: Environment) -> DatabaseAccess | None:
-    """Convert `database.access`, if set."""
+    """Return the SQL login and endpoints from the environment file's `database.access`; None if it is not set."""
     access = environment.database and environment.database.access
     if not access:
         return None

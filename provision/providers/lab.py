@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class LabProvider:
-    """Implements `meshproof.provision.provider.Provider` for temporary labs and those of `meshproof lab up`."""
+    """The `Provider` for labs on this machine: temporary ones, and those of `meshproof lab up`."""
 
     name: str = "lab"
 
@@ -240,14 +240,14 @@ def request_timeout(topology: LabTopology, environment: Environment) -> timedelt
 
 
 def scaling_note(topology: LabTopology, budgets: Budgets) -> tuple[tuple[str, str], ...]:
-    """Return an entry of `Fleet.stand_ins` that names those of a run's budgets which the lab scaled, if any."""
+    """Return an entry for `Fleet.stand_ins` that names the budgets scaled for a slow host; () if none is."""
     names = _scaled_keys(topology, budgets)
     text = f"scaled for a host that is {topology.slowdown:g} times slower: {', '.join(names)}"
     return ((SCALED_BUDGETS, text),) if names else ()
 
 
 def with_scaled_defaults(topology: LabTopology, budgets: Budgets) -> Budgets:
-    """Mark the budgets that the lab scaled, so that the same ones are declared, and fail the gate, on every host."""
+    """Return the budgets with the lab's scaled defaults marked, so that they do not count as declared limits."""
     unscaled = replace(topology, slowdown=1.0).budgets
     if budgets == topology.budgets:  # scaling can turn a limit of the lab into the default value
         lost = tuple(key for key in keys(Budgets) if unscaled.declares(key) and not budgets.declares(key))

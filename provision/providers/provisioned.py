@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class ProvisioningProvider(AttachProvider):
-    """Deletes only an environment that a test run created; one from `meshproof provision up` or `--keep` stays."""
+    """The `Provider` for aws, azure and ssh. It deletes an environment only if a test run created it for itself."""
 
     _teardown: ExitStack = field(default_factory=ExitStack)
 
@@ -34,7 +34,7 @@ class ProvisioningProvider(AttachProvider):
         progress: Progress,
         needs: frozenset[Capability] = frozenset(),
     ) -> Fleet:
-        """Provision or resume, and attach. No stage runs on a complete environment: it would hide drift.
+        """Provision the environment unless that is complete, attach to it, and return its fleet.
 
         Raises ProvisionError.
         """
@@ -73,7 +73,7 @@ class ProvisioningProvider(AttachProvider):
     def persist(
         self, environment: Environment, *, progress: Progress, needs: frozenset[Capability] = frozenset()
     ) -> Environment:
-        """Mark the environment as one that only `meshproof provision down` deletes."""
+        """Provision the environment unless that is complete, and keep it until `meshproof provision down`."""
         pipeline = _pipeline(environment, progress)
         with pipeline.state.locked():
             run = pipeline.begin(keep=True)
@@ -87,5 +87,5 @@ class ProvisioningProvider(AttachProvider):
 
 
 def _pipeline(environment: Environment, progress: Progress) -> Pipeline:
-    """Return the pipeline. Without a terminal it prints its steps as lines, because CI systems cancel silent jobs."""
+    """Return the provisioning pipeline. Without a terminal it prints its steps, since CI cancels silent jobs."""
     return Pipeline(environment, ProgressLog() if isinstance(progress, NoProgress) else progress)

@@ -115,7 +115,7 @@ def test_subnets_are_in_vpc_cidr(plan: Plan, networks: CloudNetworks) -> Verdict
 
 
 def _select_vpcs(plan: Plan, networks: CloudNetworks) -> Iterator[tuple[RegionPlan, CloudVpc]]:
-    """Yield one VPC per region, preferring the planned CIDR, then the node subnet."""
+    """Yield each region with one of its VPCs: preferably one with a planned CIDR, then one with the node subnet."""
     for region in plan.regions:
         vpcs = [vpc for vpc in networks.networks if vpc.region == region.name]
         vpcs.sort(
@@ -290,7 +290,7 @@ def test_pod_ips_are_in_pod_cidr(plan: Plan, inventory: Inventory, addressing: A
 
 
 def _missing_pools(plan: Plan, inventory: Inventory, addressing: Addressing) -> Iterator[Finding]:
-    """Report each Calico cluster whose new pods get no network, and that has no pool for them."""
+    """Report each Calico cluster in which new pods get no network and no IPPool can give them an address."""
     if plan.cni is not Cni.CALICO_BGP:
         return
     for region in plan.regions:
@@ -519,7 +519,7 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
 
 
 def _obstacles(inventory: Inventory) -> Iterator[Finding]:
-    """Yield one gap for the nodes of a region that have no probe pod for the same kind of reason."""
+    """Yield gaps for the nodes on which no probe pod could run, one per region and kind of reason."""
     alike = grouped(((gap.region, gap.next_check), gap) for gap in inventory.obstacles)
     for (region, next_check), gaps in alike.items():
         yield Finding(
@@ -540,7 +540,7 @@ def _changed_counts(plan: Plan, inventory: Inventory) -> Iterator[str]:
 
 
 def _check_nodes(region: RegionPlan, inventory: Inventory) -> Findings:
-    """Report each node once, or all of them together if they have the same state."""
+    """Check a region's node count, and report its faulty nodes: in one finding if all nodes have the same fault."""
     registered = _registered_nodes(region, inventory)
     problems = _node_problems(region, inventory)
     found = Findings(violations=list(_wrong_count(region, registered)))
@@ -583,7 +583,7 @@ def _wrong_count(region: RegionPlan, registered: list[Node]) -> Iterator[Finding
 
 
 def _shortage(region: RegionPlan, registered: list[Node], unprobed: int) -> str:
-    """Say why a region cannot do without its unprobed nodes, or return ""."""
+    """Describe a region that has too many `unprobed` nodes or too few Ready ones; otherwise return ""."""
     if unprobed > max(1, MAX_ABSENT_SHARE * len(registered)):
         return f"{unprobed} of the {len(registered)} nodes of {region.name} are affected, over {MAX_ABSENT_SHARE:.0%}"
     ready = sum(node.ready for node in registered)
@@ -608,7 +608,7 @@ def _unprobed(subject: str, problem: Problem, consequence: str) -> Finding:
 
 
 def _nodes_with_identity(inventory: Inventory) -> list[Node]:
-    """Return the verified nodes, and the faulty ones, which may return with their name and address."""
+    """Return the verified nodes, and the faulty excluded nodes that still have an InternalIP."""
     absent = [exclusion.node for exclusion in inventory.excluded_nodes if exclusion.problem]
     return [*inventory.nodes, *(node for node in absent if node.internal_ip)]
 

@@ -167,7 +167,7 @@ def test_datastores_reject_unauthorized_clients(plan: Plan, federation: Federati
 
 
 def _check_rejected(subject: str, trials: Sequence[AccessTrial], control_passed: set[tuple[str, str]]) -> Findings:
-    """Check one kind of client at one datastore. A rejection counts if valid credentials work from the same region."""
+    """Check that a datastore rejected all `trials`. That is a gap unless valid credentials worked from that region."""
     if not trials:
         return Findings(gaps=[Finding(subject, "a connection attempt", "not attempted")])
     accepted = [trial for trial in trials if trial.allowed]
@@ -342,7 +342,7 @@ def _quorum_at_risk(region: str, servers: Sequence[Node]) -> Iterator[Finding]:
 
 
 def _severity(trial: AccessTrial) -> tuple[bool, bool]:
-    """Sort the expected result first, then an unknown one, then a denied read or an allowed write."""
+    """Return a sort key for access trials: as expected, then unknown, then a denied read or an allowed write."""
     return trial.allowed is (trial.access is AccessKind.WRITE), trial.allowed is None
 
 

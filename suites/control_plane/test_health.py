@@ -113,7 +113,7 @@ def test_components_are_healthy(plan: Plan, components: Components, inventory: I
 
 
 def _missing_components(installed: Sequence[Component], observed: set[str], incomplete: set[str]) -> Iterator[Finding]:
-    """Report the clusters that lack a component which most have. It is down if it is the agent, or is waited for."""
+    """Report each cluster that lacks a CNI component which most of the `observed` clusters have."""
     degraded = {
         component.region
         for component in installed
@@ -147,7 +147,7 @@ def _unknown_health(installed: Sequence[Component]) -> Iterator[Finding]:
 
 
 def _discount_absent_nodes(components: Sequence[Component], inventory: Inventory) -> list[Component]:
-    """Expect no replica on an absent node, nor that Calico's operator stops waiting for one."""
+    """Return the components, adjusted so that replicas that are missing only on absent nodes are no fault."""
     complete = {component for component in components if _lacks_only_absent_nodes(component, inventory)}
     waiting = {(component.region, "tigerastatus/calico") for component in complete}
     discounted = []
@@ -193,7 +193,7 @@ def _down_on_live_nodes(components: Components, inventory: Inventory) -> list[Do
 
 
 def _health_findings(components: Sequence[Component], down: Sequence[Down], fixes: MeshFixes) -> Iterator[Finding]:
-    """Yield the problems of workloads and agents, and then those that the operator reports about them."""
+    """Yield findings for unhealthy CNI workloads and agents, then for unhealthy TigeraStatus objects."""
     forwarding = _regions_with_healthy_calico(components)
     for component in sorted(components, key=lambda component: component.name.startswith("tigerastatus/")):
         problem = _health_problem(component)
@@ -236,7 +236,7 @@ def _down_replicas(item: Component, down: Sequence[Down]) -> list[Finding]:
 
 
 def _down_component(item: Component, down: Down) -> Finding:
-    """Return the finding that says why a workload lacks a replica. The subject keeps its text for waivers."""
+    """Return the finding that says why a replica of a CNI workload is down."""
     if item.name not in NEWEST_RELEASES:
         finding = down_finding(_subject(item), down, symptom_of="NET-POD-006")
         return replace(finding, effects=CONTROLLER_EFFECTS) if item.name == "cilium-operator" else finding
@@ -248,7 +248,7 @@ def _down_component(item: Component, down: Down) -> Finding:
 
 
 def _release_remarks(plan: Plan, components: Iterable[Component]) -> Iterator[str]:
-    """Name the releases that deprecate the planned design, or are newer than those that meshproof knows."""
+    """Yield a remark for each CNI version that deprecates the planned design, or is newer than meshproof knows."""
     regions: defaultdict[tuple[str, tuple[int, int]], list[str]] = defaultdict(list)
     for component in components:
         if component.name in NEWEST_RELEASES and (match := re.search(r"(?:^|v)(\d+)\.(\d+)", component.version)):
@@ -421,7 +421,7 @@ def _describe_datapath(item: Datapath) -> str:
 
 
 def _compare_versions(plan: Plan, components: Components) -> tuple[list[Finding], list[str], list[Finding]]:
-    """Return violations (excessive skew), remarks (allowed skew) and gaps (unknown versions)."""
+    """Compare CNI versions across clusters; return (violations, remarks on allowed skew, gaps for unknown ones)."""
     by_name: defaultdict[str, defaultdict[str, set[str]]] = defaultdict(lambda: defaultdict(set))
     known = set()
     for component in components.components:
@@ -488,7 +488,7 @@ def test_all_sessions_are_established(
 
 
 def _expected_sessions(plan: Plan, inventory: Inventory, routing: Routing) -> Iterator[BgpSession]:
-    """Yield the sessions of the planned regions, except those that are down because their peer is absent."""
+    """Yield the planned regions' observed BGP sessions, except those that are down because the peer is absent."""
     planned = {region.name for region in plan.regions}
     absent = {exclusion.node.internal_ip for exclusion in inventory.absent_nodes if exclusion.node.internal_ip}
     absent -= {node.internal_ip for node in inventory.running_nodes}  # a successor may have the same address
@@ -542,7 +542,7 @@ def _undeclared_or_down_sessions(
 
 
 def _may_be_declared(configuration: MeshConfiguration, node: Node, peer: Node | None, address: IPv4Address) -> bool:
-    """Return whether a BGPPeer or the node-to-node mesh accounts for a session, or some of them are unknown."""
+    """Return whether a BGPPeer or the node-to-node mesh declares a BGP session; True if the configuration has gaps."""
     if configuration.gaps:
         return True
     if peer is None:
@@ -589,7 +589,7 @@ _HealthTable = dict[tuple[str, str], tuple[bool | None, str]]
 def _check_health_probes(
     plan: Plan, inventory: Inventory, nodes: Sequence[NodeKey], results: dict[NodeKey, _HealthTable]
 ) -> Findings:
-    """Look up every other node in each agent's results. A node that is listed without a result is a gap."""
+    """Check that each agent's cilium-health results show every other node as reachable. Pending probes are gaps."""
     names = {region.name: mesh_name(region) for region in plan.regions}
     deviations: list[tuple[NodeKey, tuple[str, bool]]] = []
     details: dict[tuple[str, bool], str] = {}

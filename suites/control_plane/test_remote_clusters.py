@@ -136,7 +136,7 @@ def _unconfigured_clusters(plan: Plan, region: RegionPlan, names: set[str]) -> I
 def _unplanned_clusters(
     region: RegionPlan, expected: set[str], settings: Mapping[str, Mapping[str, RemoteClusterConfig]]
 ) -> Iterator[Finding]:
-    """An added region does not explain a name that only some clusters have."""
+    """Yield a finding for each remote cluster that `region` has configured, but that the plan does not have."""
     for name in sorted(settings[region.name].keys() - expected - {mesh_name(region)}):
         is_in_all = all(name in present for present in settings.values() if present)
         yield Finding(
@@ -226,7 +226,7 @@ def _closed_endpoints(plan: Plan, inventory: Inventory, conclusive: Sequence[Dat
 
 
 def _spare_endpoints(inventory: Inventory, probes: Sequence[DatastoreProbe]) -> set[tuple[NodeKey, str, str]]:
-    """Return (node, remote, ADDRESS:PORT) for the unused addresses, if the node reaches that datastore at a node.
+    """Return (node, remote, ADDRESS:PORT) for datastore addresses of no node, where another address works.
 
     An address that accepts any connection is in use, as by a load balancer.
     """
@@ -328,7 +328,7 @@ def _wrong_service_scopes(plan: Plan, services: Iterable[GlobalService]) -> Iter
 
 
 def _wrong_backends(plan: Plan, services: Sequence[GlobalService]) -> Iterator[Finding]:
-    """Examine each cluster's view of one global Service."""
+    """Report a global Service whose backends, in any cluster's view, are in one cluster, incomplete or unplanned."""
     by_region = {view.region: view for view in services}
     views = [by_region[region] for region in sorted(by_region)]
     yield from _single_cluster_backends(views)
@@ -418,7 +418,7 @@ def test_connections_reach_all_clusters(plan: Plan, federation: Federation) -> V
 
 
 def _regions_to_reach(plan: Plan, federation: Federation, trial: LoadBalancingTrial) -> list[RegionPlan]:
-    """Return the client's own region and the connected ones, if it reaches their pods directly."""
+    """Return the regions whose backends a client must reach: its own and connected ones, if their pods answer it."""
     connected = ready_remotes(federation.remotes, trial.region, trial.node)
     if federation.without_agents:
         connected = frozenset(map(mesh_name, plan.regions))
@@ -509,7 +509,7 @@ def delete_backend(
 
 
 def connected_observers(federation: Federation, region: RegionPlan, observers: Sequence[ProbePod]) -> list[ProbePod]:
-    """Return the observers that are connected to the region. MESH-CP-002 reports the others."""
+    """Return the probe pods whose node's agent has a ready Cluster Mesh connection to `region`."""
     return [
         observer
         for observer in observers

@@ -121,7 +121,7 @@ def _with_correction(plan: Plan, dns: Dns, client: str, finding: Finding) -> Fin
 
 
 def _is_cluster_address(dns: Dns, address: IPv4Address) -> bool:
-    """Return whether an address is that of some cluster's DNS. Any other may be a resolver that is down at present."""
+    """Return whether an address belongs to a DNS Service or a DNS pod of any cluster."""
     return address in {frontend.address for frontend in dns.frontends} | {server.address for server in dns.servers}
 
 
@@ -207,7 +207,7 @@ def _resolves(dns: Dns, region: str, owner: str) -> bool:
 
 
 def _resolved_without_forwards(plan: Plan, dns: Dns) -> list[Finding]:
-    """Return a gap if a check of the forwards has none to examine, because the zones resolve by other means."""
+    """Return a gap if all remote zones resolve, although no Corefile forwards one and no ClusterSet is planned."""
     resolved = all(_resolves(dns, client.name, owner.name) for client, owner in plan.ordered_pairs())
     if not resolved:
         return []
@@ -375,7 +375,7 @@ def _clusters_without_servers(plan: Plan, dns: Dns) -> Iterator[Finding]:
 
 
 def _server_finding(dns: Dns, server: DnsServer, invalid: Collection[str]) -> Finding | None:
-    """Return a DNS server's finding, if any. In the `invalid` regions, the Corefile is the fault, not the crash."""
+    """Return a finding if a DNS pod is not Ready or logs an error. `invalid` has the regions with a broken Corefile."""
     subject, error = "DNS server " + PodRef(server.region, server.pod), next(iter(server.errors), None)
     if server.ready and error:
         return Finding(subject, "to load the Corefile", error, cause="CoreDNS still uses the previous Corefile")
@@ -420,7 +420,7 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
 
 
 def _check_upstream_samples(plan: Plan, dns: Dns) -> Findings:
-    """Check the repeated queries to each zone's upstreams. Failures are a symptom if a DNS pod of that zone fails.
+    """Check the repeated queries to each zone's upstreams, attributing failures to a faulty DNS pod of that zone.
 
     A sample is small, so that may show for only one client. A client that gets no response at all has its own fault.
     """
@@ -559,7 +559,7 @@ def _cache_lifetimes(hops: Sequence[QueryHandling], ttl: int, kind: str) -> Iter
 
 
 def _config_gaps(plan: Plan, dns: Dns, *parts: str) -> list[Finding]:
-    """Return the gaps in the configurations and in the given parts of the facts."""
+    """Return gaps for the DNS configurations that were not read, and for the named `parts` of the DNS facts."""
     known = {config.region for config in dns.configurations}
     gaps = gap_findings(dns.gaps, "configurations", *parts)
     reported = {gap.region for gap in dns.gaps_in("configurations", *parts)}
@@ -647,7 +647,7 @@ def _may_be_load_balancer(dns: Dns, region: str, address: IPv4Address) -> bool:
 
 
 def _direct_responses(dns: Dns) -> Mapping[tuple[str, tuple[IPv4Address, int]], Sequence[DnsResponse]]:
-    """Group the conclusive direct queries by client region and upstream."""
+    """Return the conclusive responses to queries sent directly to upstreams, by client region and upstream."""
     direct: defaultdict[tuple[str, tuple[IPv4Address, int]], list[DnsResponse]] = defaultdict(list)
     for response in dns.responses:
         if response.direct and response.outcome is not ProbeOutcome.INCONCLUSIVE:
@@ -722,7 +722,7 @@ class _RemoteZone:
     owner: str
 
     def is_forwarded_wrongly(self) -> bool:
-        """Return whether the zone provably lacks its forward, or has one of which no upstream can work."""
+        """Return whether `client` provably does not forward the zone, or forwards it only to wrong DNS addresses."""
         rule = remote_forward(self.plan, self.dns, self.client, self.owner)
         if rule is None:
             return bool(self.explain_missing_forward().violations)
@@ -774,7 +774,7 @@ class _RemoteZone:
         return ""
 
     def _fails_after_restart(self, match: QueryHandling) -> bool:
-        """Return whether the Corefile denies the zone, while servers without `reload` may still run an earlier one."""
+        """Return whether CoreDNS's Corefile answers the zone locally and lacks `reload`, so a restart breaks it."""
         dns, client = self.dns, self.client
         is_coredns = not any(config.kube_dns_domain for config in dns.configurations if config.region == client)
         reloads = any(block.all("reload") for block in server_corefiles(dns)[client].blocks)
@@ -834,7 +834,7 @@ class _RemoteZone:
         return found
 
     def _check_upstream_address(self, path: str, forward: Forward, target: tuple[IPv4Address, int]) -> Findings:
-        """Check that an upstream is a current DNS address of `owner`. A DNS pod beside such an address is a remark."""
+        """Check that an upstream is a current DNS address of `owner`. An additional DNS pod IP is only a remark."""
         usable = {(frontend.address, frontend.port) for frontend in _frontends(self.plan, self.dns, self.owner)}
         if not usable or target in usable:
             return Findings()

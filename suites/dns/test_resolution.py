@@ -112,7 +112,7 @@ def _missing_public_services(plan: Plan, dns: Dns, responses: Iterable[DnsRespon
 
 
 def _check_records(plan: Plan, dns: Dns, responses: Sequence[DnsResponse]) -> list[Finding]:
-    """Return grouped findings for wrong DNS answers. NXDOMAIN for a Service without pods has no `refutes`."""
+    """Return findings for wrong DNS answers for database names, grouped by client region and zone."""
     with_pods = {member.region for member in dns.members}
 
     def is_empty_service(response: DnsResponse) -> bool:
@@ -140,7 +140,7 @@ def _wrong_records(plan: Plan, dns: Dns, responses: Iterable[DnsResponse]) -> It
 
 
 class _ExpectedRecords:
-    """The records that follow from the database's pods and Services. A comparison yields one deviation at most."""
+    """The DNS records that the database's pods and Services should have, for comparison with responses."""
 
     def __init__(self, plan: Plan, dns: Dns) -> None:
         self.plan = plan
@@ -226,7 +226,7 @@ def _describe_owners(dns: Dns, region: str, addresses: set[IPv4Address]) -> str:
 
 
 def _check_lookup_delays(plan: Plan, dns: Dns) -> tuple[list[Finding], list[Finding]]:
-    """Return (violations, gaps) for the queries that delay or fail a client's lookup although the A record is right."""
+    """Return (violations, gaps) for slow or failed A, AAAA and search-list queries of names that do resolve."""
     limit = plan.budgets.dns_answer.total_seconds()
     violations: list[Finding] = []
     gaps: list[Finding] = []
@@ -246,7 +246,7 @@ def _check_lookup_delays(plan: Plan, dns: Dns) -> tuple[list[Finding], list[Find
 
 
 def _steps_of_working_lookups(dns: Dns, purpose: QueryPurpose) -> Iterator[DnsResponse]:
-    """Yield the UDP responses of one purpose for the names (for the search list, the zones) that have an A record."""
+    """Yield the UDP responses of one `purpose` whose name (for SEARCH, whose zone) resolves for that client."""
     resolved = [response for response in dns.responses if response.addresses and response.protocol is ProbeProtocol.UDP]
     names = {(response.source.region, response.name) for response in resolved}
     zones = {(response.source.region, response.region) for response in resolved if response.purpose in DATABASE_NAMES}
@@ -286,7 +286,7 @@ def _member_gaps(dns: Dns) -> list[Finding]:
 
 
 def _check_pod_specs(plan: Plan, dns: Dns) -> Verdict:
-    """Judge the name and the search list that the kubelet gives each pod, because no command may run in it."""
+    """Verify the hostname, subdomain and DNS search list of each database pod from its spec, without an exec."""
     specs = {member: member.spec for member in dns.members if member.spec}
     violations = []
     for member, spec in specs.items():
@@ -427,7 +427,7 @@ def _missing_headless_services(plan: Plan, dns: Dns, services: Iterable[Database
 
 
 def _is_named_by(member: DatabasePodDns, service: str) -> bool:
-    """Return whether a pod has that Service as its subdomain. Otherwise the environment file has the wrong name."""
+    """Return whether a database pod has that Service as its DNS subdomain."""
     return member.spec.subdomain == service if member.spec else f".{service}." in member.full_name
 
 
@@ -458,7 +458,7 @@ def test_nonexistent_names_return_nxdomain(plan: Plan, dns: Dns) -> Verdict:
 
 
 def _check_denials(responses: Iterable[DnsResponse], limit: timedelta) -> Findings:
-    """Check that each response is NXDOMAIN, in time. A late or missing one is a gap if its control failed too."""
+    """Check that each response is NXDOMAIN within `limit`. A late or missing one is a gap if its control failed."""
     expected = f"NXDOMAIN within {limit.total_seconds():g} s"
     deviations: list[Deviation] = []
     gaps = []
@@ -524,7 +524,7 @@ def test_local_and_external_names_resolve(plan: Plan, dns: Dns) -> Verdict:
 
 
 def _servers_without_tcp(dns: Dns) -> Iterator[Finding]:
-    """Yield the DNS pods that answer only over UDP. The positive control is another pod, asked by the same nodes."""
+    """Report each DNS pod that answers over UDP but not over TCP, while another in its region answers over TCP."""
     local = (sample for sample in dns.samples if not sample.zone)
     by_server = grouped(((sample.kind, sample.source[0], sample.target), sample) for sample in local)
     answering = {server for server, samples in by_server.items() if not any(sample.failures for sample in samples)}
@@ -563,7 +563,7 @@ def _unresolved_external_names(responses: Iterable[DnsResponse]) -> Iterator[Fin
 
 
 def _testable_propagation(dns: Dns) -> tuple[list[ServicePropagation], list[str]]:
-    """Return the results for a new name, and a remark for each cluster whose design keeps it from the probe pods."""
+    """Return the trials of how fast a new Service name resolves, and a remark for each untestable cluster."""
     results: list[ServicePropagation] = []
     remarks = []
     cached = {cache.region for cache in dns.caches}
@@ -621,7 +621,7 @@ def _direct_tcp_responses(dns: Dns) -> Iterator[DnsResponse]:
 
 
 def _udp_only_services(dns: Dns) -> list[tuple[str, str]]:
-    """Return (region, Service) for those that publish DNS to other clusters without a TCP port."""
+    """Return (region, name) of each Service that publishes DNS to other clusters over UDP, but not over TCP."""
     published = [service for service in dns.frontends if not service.internal]
     udp = {(service.region, service.service) for service in published if service.protocol is ProbeProtocol.UDP}
     tcp = {(service.region, service.service) for service in dns.frontends if service.protocol is ProbeProtocol.TCP}
@@ -666,7 +666,7 @@ def _exposed_ports(dns: Dns) -> Iterator[Finding]:
 
 
 def _reached_addresses(dns: Dns, underlay: Underlay) -> set[str]:
-    """Return the addresses that a control reached. For a load balancer, that is any DNS query that it answered."""
+    """Return the addresses known to be reachable: confirmed public ones, and DNS load balancers that answered."""
     balancers = {frontend.address for frontend in dns.frontends if frontend.balancer}
     responding = {str(response.server) for response in dns.responses if response.code and response.server in balancers}
     return {*confirmed_public_addresses(underlay), *responding}
@@ -695,7 +695,7 @@ def _pod_fqdn(plan: Plan, member: DatabasePodDns) -> str:
 
 
 def _local_fqdn(plan: Plan, member: DatabasePodDns) -> str:
-    """Return the name in the pod's cluster domain, which differs from `_pod_fqdn` only in a ClusterSet."""
+    """Return a database pod's FQDN in its own cluster domain, even if peers use a ClusterSet name."""
     return f"{member.pod}.{database_of(plan).service_in(member.region)}.{zone_of(plan, member.region)}"
 
 
@@ -708,7 +708,7 @@ def _local_responses(dns: Dns, purpose: QueryPurpose, protocol: ProbeProtocol) -
 
 
 def _record_responses(dns: Dns, purpose: QueryPurpose) -> Iterator[DnsResponse]:
-    """Yield the UDP and TCP results whose records are evaluated.
+    """Yield the DNS responses of one `purpose` whose records are checked: those over UDP, and answers over TCP.
 
     A TCP response replaces a truncated UDP response (RFC 7766). TCP failures are left to NET-DNS-013.
     """
@@ -771,7 +771,7 @@ def _names(what: str, owner: str, client: str) -> Subject:
 
 
 def _group_deviations(deviations: Iterable[Deviation], what: str) -> list[Finding]:
-    """Merge deviations by client region and zone, because the names of a zone usually fail together."""
+    """Return one finding per client region and zone for the wrong DNS responses, the largest group first."""
     groups = grouped(((client, owner), (expected, observed)) for client, owner, expected, observed in deviations)
     return [
         Finding(

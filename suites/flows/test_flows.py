@@ -24,7 +24,7 @@ _NO_CLOSED_FLOW = skips.not_applicable_if(
 
 
 def _unlike_sender(state: str, fleet: Fleet, policies: Policies) -> Verdict | None:
-    """Return an inconclusive verdict if no pod can represent the database as the source of a flow; otherwise None."""
+    """Return an inconclusive verdict if a flow expected to be `state` starts at the database and no pod can send it."""
     roles = {flow.name: fleet.plan.source_role(flow) for flow in fleet.plan.flows if flow.expect == state}
     names = [name for name, role in roles.items() if role and role.name == DATABASE]
     if names and (skip := skips.no_database_sender(fleet, policies)):
@@ -75,7 +75,7 @@ def _undecided_flows(flows: Flows, verdicts: Iterable[FlowVerdict], state: str) 
 
 
 def _target_region_gaps(plan: Plan, flows: Flows, declared: Iterable[DeclaredFlow]) -> Iterator[Finding]:
-    """Yield the gaps of the regions that have only targets of a flow, and therefore no verdict."""
+    """Yield each declared flow's recorded gaps in the regions that are not among its sources."""
     for flow in declared:
         for gap in flows.gaps:
             if gap.flow == flow.name and gap.region not in plan.source_regions(flow):
@@ -83,7 +83,7 @@ def _target_region_gaps(plan: Plan, flows: Flows, declared: Iterable[DeclaredFlo
 
 
 def _subject(verdict: FlowVerdict) -> Subject:
-    """Return a flow's subject: its name, and the nodes and the port by which other violations can be its cause."""
+    """Return the subject of a flow's finding: its name and source region, located at the probed nodes and port."""
     text, probe = f"{verdict.flow.name} from {verdict.region}", verdict.probe
     if probe is None or not probe.target.node:
         return Subject(text, RegionRef(verdict.region))

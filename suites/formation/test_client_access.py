@@ -114,13 +114,13 @@ def test_every_region_reads_and_writes(plan: Plan, database: Database) -> Verdic
 
 
 def _unplanned_primary(plan: Plan, database: Database) -> Unplanned | None:
-    """Mark a primary outside the planned regions. The run connects only to those, so it cannot write."""
+    """Return an `Unplanned` marker if the database's primary is outside the planned regions, otherwise None."""
     regions = {region_of_node(plan, node) for node in database.nodes if node.role is NodeRole.PRIMARY}
     return Unplanned() if regions - {"", *(region.name for region in plan.regions)} else None
 
 
 def _check_clients(region: str, gateways: Sequence[Gateway], primary: Unplanned | None, *, has_gaps: bool) -> Findings:
-    """Check that a read and a write succeeded in a region. A missing result is reported only as the first gap."""
+    """Check that a read and a write succeeded in a region. A missing result is a gap, unless there is another gap."""
     subject = "clients in " + RegionRef(region)
     detail, code = _first_error(gateways)
     results = _outcomes_by_operation(gateways)
@@ -139,7 +139,7 @@ def _check_clients(region: str, gateways: Sequence[Gateway], primary: Unplanned 
 
 
 def _first_error(gateways: Sequence[Gateway]) -> tuple[str, str]:
-    """Return the message and the SQLSTATE, which are empty without an error."""
+    """Return the message and the SQLSTATE of the first SQL connection with an error, or ("", "")."""
     return next(((gateway.detail, gateway.code) for gateway in gateways if gateway.detail), ("", ""))
 
 
@@ -162,7 +162,7 @@ def _check_cross_region_read(subject: str, read: CrossRegionRead) -> Findings:
 
 
 def _licence_remarks(database: Database) -> Iterator[str]:
-    """Warn before throttling. The grace periods are those of the vendor's licensing FAQ."""
+    """Yield remarks if CockroachDB announces throttling, or its licence is missing, expired or about to expire."""
     yield from (f"the cluster announces licence throttling: {notice}" for notice in database.licence_notices)
     if database.licence_expiry == 0:
         yield "no licence is set: releases since November 2024 throttle a new cluster after 7 days"

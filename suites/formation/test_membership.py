@@ -160,7 +160,7 @@ def test_every_node_is_connected_to_every_other(plan: Plan, database: Database) 
 
 
 def gossip_gaps(plan: Plan, database: Database) -> list[Finding]:
-    """Return a gap for each current node whose address and locality are unknown."""
+    """Return a gap for each current database node whose address and locality are missing from gossip."""
     return [
         Finding(f"node {node.name}", "its address and locality", "it has a liveness record but is not in gossip")
         for node in current_nodes(plan, database)
@@ -241,7 +241,7 @@ def _wrong_region_tiers(plan: Plan, nodes: Iterable[DatabaseNode]) -> Iterator[F
 
 
 def _unplanned_member(plan: Plan, node: DatabaseNode) -> Unplanned | None:
-    """Mark a node that neither its pod nor its locality places in a planned region."""
+    """Return an `Unplanned` marker if a database node is in a region that the plan lacks, otherwise None."""
     is_elsewhere = region_of_node(plan, node) not in ("", *(region.name for region in plan.regions))
     return Unplanned() if is_elsewhere else None
 
@@ -389,7 +389,7 @@ def test_clock_offsets_are_below_limit(plan: Plan, database: Database) -> Verdic
 
 
 def _clock_offset_limit(plan: Plan, database: Database) -> tuple[float, str]:
-    """Return the limit in seconds, and what it is derived from."""
+    """Return the limit of a database node's clock offset in seconds, and a text that names its source."""
     if database.maximum_offset is None:
         return plan.budgets.clock_offset.total_seconds(), "the clock offset budget"
     return database.maximum_offset * SHUTDOWN_OFFSET_FRACTION, f"{SHUTDOWN_OFFSET_FRACTION:.0%} of --max-offset"
@@ -443,7 +443,7 @@ def _with_join_list(plan: Plan, workloads: Workloads, source: StatefulSet | Data
 def _check_join_list(
     plan: Plan, workloads: Workloads, subject: str, region: str, start: StartCommand, gaps: list[Finding]
 ) -> Iterator[Finding]:
-    """Yield the violations, and add to `gaps` what may lead to any database pod."""
+    """Yield the violations of a start command's `--join` list, and append what cannot be evaluated to `gaps`."""
     if start.verb != "start":
         yield Finding(subject, f"`{PROGRAM} start --join ...`", f"`{PROGRAM} {start.verb}`, which joins no cluster")
         return
@@ -473,7 +473,7 @@ class _JoinEntries:
 
     @property
     def spans_regions(self) -> bool:
-        """Whether the list outlasts the loss of one region."""
+        """Whether the join list leads to pods in more than one region."""
         return len({member.region for member in self.members}) > 1
 
 
@@ -487,7 +487,7 @@ def _wrong_join_entries(subject: str, start: StartCommand, entries: _JoinEntries
 
 
 def _resolve_join_entries(plan: Plan, workloads: Workloads, region: str, start: StartCommand) -> _JoinEntries:
-    """Resolve each entry as a pod in `region` would, and check its port."""
+    """Resolve each `--join` entry as a pod in `region` would; return the pods, errors and unsupported entries."""
     targets = join_targets(plan, workloads, region)
     entries = _JoinEntries()
     for entry in start.join_addresses:
@@ -515,7 +515,7 @@ def _is_outside_cluster_dns(plan: Plan, host: str) -> bool:
 def _join_port_error(
     plan: Plan, workloads: Workloads, entry: str, record: re.Match[str] | None, pods: set[PlannedMember]
 ) -> str:
-    """Describe an entry that does not lead to the RPC port of its pods; otherwise return ""."""
+    """Describe a `--join` entry that does not lead to the RPC port of its pods; otherwise return ""."""
     rpc_port = database_of(plan).rpc_port
     if record:  # the record's port replaces the entry's
         service = record["host"].partition(".")[0]

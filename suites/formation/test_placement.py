@@ -91,7 +91,7 @@ def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) ->
 
 
 def _split_by_stability(plan: Plan, database: Database) -> tuple[list[Placement], list[Placement]]:
-    """Return the stable and the moving placements of the data that must survive."""
+    """Return (stable, unsafe but rebalancing) replica placements of the data that must survive a region's loss."""
     stable: list[Placement] = []
     moving: list[Placement] = []
     for unit in database.placement:
@@ -154,7 +154,7 @@ def _unused_exemptions(plan: Plan, database: Database) -> Iterator[str]:
 
 
 def group_by_layout(placements: Iterable[Placement]) -> list[tuple[ReplicaLayout, list[Placement]]]:
-    """Group units by layout: groups with system ranges first, then by descending size."""
+    """Group placements by replica layout: groups with system ranges first, then by descending number of ranges."""
     groups = grouped((replica_layout(placement), placement) for placement in placements)
     return sorted(groups.items(), key=lambda group: (not any(p.system for p in group[1]), -count_ranges(group[1])))
 

@@ -156,7 +156,7 @@ def _health_gaps(plan: Plan, database: Database) -> list[Finding]:
 
 
 def _recovery_remarks(workloads: Workloads) -> Iterator[str]:
-    """Describe the settings with which CockroachDB runs now, but may not recover from an outage."""
+    """Yield a remark for each StatefulSet setting that may keep CockroachDB from recovering after an outage."""
     for workload in workloads.stateful_sets:
         if (workload.liveness_timeout or LENIENT_S) < LENIENT_S:
             yield (
@@ -207,7 +207,7 @@ def _needs_quorum(path: str) -> bool:
 
 
 def _unready_findings(plan: Plan, workloads: Workloads, database: Database, region: str) -> Iterator[Finding]:
-    """Yield a finding for each pod of a region that is not Ready, and one if those do not account for their number."""
+    """Report each database pod of a region that is not Ready, and a pod count that differs from the plan."""
     planned = database_of(plan).replicas_in(region)
     subject, ready, desired = _count_pods(plan, workloads, region)
     if ready == desired == planned:
@@ -257,7 +257,7 @@ def _describe_dead_members(plan: Plan, database: Database, region: str) -> str:
 
 
 def _describe_new_size(plan: Plan, workloads: Workloads) -> str:
-    """Return a space and a sentence with the environment file's line for the present replica counts."""
+    """Return a sentence, with a leading space, on how to put the current replica counts in the environment file."""
     database = database_of(plan)
     sizes = {
         region.name: _count_pods(plan, workloads, region.name)[2] or database.replicas_in(region.name)
@@ -272,7 +272,7 @@ def _describe_new_size(plan: Plan, workloads: Workloads) -> str:
 
 
 def _with_exit_code(plan: Plan, problem: Problem, finding: Finding) -> Finding:
-    """Add what the exit code means, if CockroachDB's own container crashes."""
+    """Return the finding with the meaning of the exit code as its cause, if the CockroachDB container crashes."""
     if database_of(plan).engine != COCKROACHDB or problem.container not in _SERVER_CONTAINERS:
         return finding
     if finding.state is not State.CRASHING or problem.exit_code not in EXIT_CODES:
@@ -282,14 +282,14 @@ def _with_exit_code(plan: Plan, problem: Problem, finding: Finding) -> Finding:
 
 
 def _is_new_database(plan: Plan, workloads: Workloads, database: Database) -> bool:
-    """Return whether all pods of all regions wait for initialization. A pod that is silent may hold the data."""
+    """Return whether every region has database pods, and all of them report that they await `cockroach init`."""
     waiting = {(reply.region, reply.pod) for reply in database.health if AWAITS_INIT in reply.detail}
     pods = {(pod.region, pod.name) for pod in workloads.pods}
     return pods <= waiting and {region for region, _ in pods} == {region.name for region in plan.regions}
 
 
 def _count_pods(plan: Plan, workloads: Workloads, region: str) -> tuple[str, int, int]:
-    """Return the name of a region's workload, and its Ready and its desired pods."""
+    """Return the name of a region's database workload, and its numbers of Ready and of desired pods."""
     if stateful_sets := [workload for workload in workloads.stateful_sets if workload.region == region]:
         subject = ObjectRef(region, f"StatefulSet {format_list(workload.name for workload in stateful_sets)}")
         return (
@@ -312,7 +312,7 @@ def _down_in(workloads: Workloads, region: str) -> list[Down]:
 
 
 def _pod_finding(subject: str, down: Down, database: Database) -> Finding:
-    """Compare Kubernetes' reason with what the health endpoints of a running pod say to other pods."""
+    """Return the finding for a database pod that is down, using its health endpoints' replies to find the cause."""
     replies = [reply for reply in database.health if (reply.region, reply.pod) == (down.region, down.name)]
     problem = down.problem
     if (down.region, down.name) in database.decommissioned:
@@ -426,7 +426,7 @@ def test_nodes_have_capacity(plan: Plan, workloads: Workloads) -> Verdict:
 
 
 def _largest_requests(plan: Plan, pods: Sequence[DatabasePod]) -> tuple[int | None, int | None]:
-    """Return the largest CPU and memory requests of the pods, or else the planned ones."""
+    """Return the pods' largest CPU (millicores) and memory (bytes) requests, or else the planned ones."""
     database = database_of(plan)
     cpu = max((pod.cpu for pod in pods if pod.cpu is not None), default=database.cpu)
     memory = max((pod.memory for pod in pods if pod.memory is not None), default=database.memory)
@@ -638,7 +638,7 @@ def _image_findings(workloads: Workloads) -> Iterator[Finding]:
 
 
 def _reference_image(images: Sequence[str]) -> str:
-    """Return the image that all should use: the most common one."""
+    """Return the container image that all database pods should use: the most common one with a valid tag."""
     uses = {image: sum(is_same_image(image, other) for other in images) for image in dict.fromkeys(images)}
     # An invalid tag is never the reference, even if it is the most common.
     common = max(uses, key=lambda image: (_has_valid_tag(image), uses[image]), default="")
@@ -686,7 +686,7 @@ def test_ready_pods_accept_connections(plan: Plan, workloads: Workloads, databas
 def _refused_nodes(
     port: int, to_pod: Sequence[PayloadExchange], to_all_pods: Sequence[PayloadExchange]
 ) -> set[tuple[str, str]]:
-    """Return the nodes that tried a pod's port if all were refused, and otherwise none.
+    """Return the nodes that tried a pod's `port` if all were refused while the controls passed; otherwise none.
 
     A policy can reject the probes too. The controls are therefore the pod's other ports, and that port of other pods.
     """

@@ -150,7 +150,7 @@ def test_tunnel_hides_the_routers(
 
 
 def count_hops(matrix: ReachabilityMatrix) -> dict[tuple[NodeKey, NodeKey], int]:
-    """Return how often echo replies between pods were routed, at most, by their sending and their receiving node."""
+    """Return the highest hop count of echo replies between pods, from their TTL, by (sending node, receiving node)."""
     hops: dict[tuple[NodeKey, NodeKey], int] = {}
     for probe in matrix.probes:
         if probe.ttl is None or matrix.endpoints[probe.source].on_host:
@@ -161,7 +161,7 @@ def count_hops(matrix: ReachabilityMatrix) -> dict[tuple[NodeKey, NodeKey], int]
 
 
 def _hop_limit(hops: Mapping[tuple[NodeKey, NodeKey], int]) -> int:
-    """Return how often a tunnelled packet may be routed: `TUNNEL_HOPS`, or more if that occurs within a cluster."""
+    """Return the most hops allowed for a tunnelled packet: `TUNNEL_HOPS`, or the highest count within a cluster."""
     local = (count for (sender, receiver), count in hops.items() if sender[0] == receiver[0])
     return max([TUNNEL_HOPS, *local])
 
@@ -341,7 +341,7 @@ def test_external_tunnel_packets_reach_no_pod(
 
 
 def _control_packets(crafted: Iterable[CraftedTunnelPacket]) -> Mapping[NodeKey, Sequence[CraftedTunnelPacket]]:
-    """Return the packets that nodes of the mesh sent, by their receiving node."""
+    """Return the crafted tunnel packets that nodes of the mesh sent as controls, by receiving node."""
     return grouped(
         ((packet.region, packet.node), packet) for packet in crafted if packet.sender is PacketOrigin.MESH_NODE
     )
@@ -426,7 +426,7 @@ def _deviations(
     target: IPv4Address | None,
     devices: list[TunnelInterface],
 ) -> Iterator[str]:
-    """Describe header mismatches, given the addresses of both nodes and the receiver's tunnel devices."""
+    """Describe how a captured packet's outer header differs from the planned tunnel between two node addresses."""
     if packet.inner_destination is None:
         yield f"not encapsulated ({_protocol(packet)})"
         return

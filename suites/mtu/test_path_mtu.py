@@ -94,7 +94,7 @@ def pod_mtu_limit(plan: Plan, underlay: PathMtu | None) -> PodMtuLimit:
 
 
 def _alignment(plan: Plan) -> int:
-    """Return the bytes to which packets are padded: 4 for ESP (RFC 4303, 2.4), or 1 if the overhead is declared."""
+    """Return the multiple of bytes to which packets are padded: 4 for IPsec without a declared overhead, else 1."""
     return 4 if plan.cni_settings.encryption is Encryption.IPSEC and not plan.cni_settings.overhead else 1
 
 
@@ -114,7 +114,7 @@ def _padding_remarks(plan: Plan, paths: Iterable[PathMtu], underlay: "_NodePaths
 
 
 def _exceeds_only_assumption(plan: Plan, path: PathMtu, underlay: PathMtu | None) -> bool:
-    """Return whether full-size packets arrive, and exceed neither a measured PMTU nor one that the user chose."""
+    """Return whether full-size pod packets arrive and fit any measured PMTU, while the planned PMTU is only assumed."""
     size = path.effective_mtu or 0
     measured = underlay.largest if underlay else None
     fits = measured is None or size + plan.overhead <= measured - measured % _alignment(plan)
@@ -202,7 +202,7 @@ def _is_measured(path: PathMtu) -> bool:
 def _compare_with_pod_mtu(
     plan: Plan, measured: Iterable[PathMtu], underlay: "_NodePaths"
 ) -> tuple[dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]], list[PathMtu]]:
-    """Return the deviating paths by their regions and deviation, and the conforming paths."""
+    """Compare each path's PMTU with the pod MTU; return (deviating paths by regions and deviation, the others)."""
     deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
     conforming = []
     for path in measured:
@@ -354,7 +354,7 @@ def _nodes_with_other_encapsulation(planned: str, nodes: Sequence[Datapath], inv
 
 
 def _differing_tunnel_settings(plan: Plan, inventory: Inventory, components: Components) -> Iterable[Finding]:
-    """Report the settings that differ between nodes now, or will after a restart."""
+    """Report the tunnel settings that differ between nodes now, or will after a restart."""
     findings: dict[tuple[str, str], Finding] = {}
     for datapaths in (components.configured, components.datapaths):
         comparable = [datapath for datapath in datapaths if datapath.encapsulation == plan.encapsulation.value]
@@ -449,7 +449,7 @@ class _NodePaths:
         return [_path_gap(path, "a PMTU measurement") for path in pairs.values()]
 
     def remarks(self) -> list[str]:
-        """Warn if the underlay PMTU is unmeasured or lower than planned."""
+        """Return remarks if the underlay PMTU was not measured, or is lower than planned."""
         if not self._paths:
             return ["underlay PMTU not measured (no host-network probe pods); assuming underlay.path_mtu"]
         below_plan: defaultdict[str, set[RegionPair]] = defaultdict(set)
@@ -462,7 +462,7 @@ class _NodePaths:
         ]
 
     def black_holes(self) -> list[str]:
-        """Warn about PMTU black holes between nodes."""
+        """Return a remark for each PMTU at which paths between nodes drop larger packets silently."""
         holes: defaultdict[str, set[RegionPair]] = defaultdict(set)
         for path in self._paths:
             if path.refusal is OversizeFailure.SILENT_DROP:
@@ -493,7 +493,7 @@ def _adaptation_remarks(plan: Plan, paths: Iterable[PathMtu]) -> list[str]:
 def _pmtu_deviation(
     path: PathMtu, pod_mtu: int, node_path: PathMtu | None, overhead: int
 ) -> tuple[str, str, str] | None:
-    """Return (expected, observed, cause) if a pod path violates NET-MTU-002."""
+    """Return (expected, observed, cause) if a path fails at the pod MTU or gives no error above it; otherwise None."""
     largest = path.largest or 0
     if largest < pod_mtu:
         expected = f"packets of {pod_mtu} bytes pass unfragmented"
@@ -511,7 +511,7 @@ def _pmtu_deviation(
 
 
 def _tunnel_limit(path: PathMtu, node_path: PathMtu, overhead: int) -> tuple[str, str] | None:
-    """Return (observed, cause) if the tunnel only passes on the underlay's present or cached PMTU.
+    """Return (observed, cause) if the underlay's current or cached PMTU explains a pod path's low PMTU; else None.
 
     The kernel's tunnels send the ICMP error from the pod's own node, which is not where the path is narrow.
     """
@@ -601,7 +601,7 @@ def _transfer_failures(transfer: BulkTransfer, budget: float) -> Iterable[Findin
 
 
 def _lacks_only_the_fin(transfer: BulkTransfer) -> bool:
-    """Return whether a transfer lacks only the receiver's report, which awaits a FIN in the last data segment."""
+    """Return whether a transfer sent all but at most its last segment, yet got no final report from the receiver."""
     return transfer.changed is None and transfer.requested - transfer.sent < MAX_SEGMENT
 
 
@@ -635,7 +635,7 @@ def _path_gap(path: PathMtu, expected: str) -> Finding:
 def _merge_deviations(
     deviations: Mapping[tuple[RegionPair, tuple[str, str, str]], Collection[PathMtu]], paths: Iterable[PathMtu]
 ) -> list[Finding]:
-    """Return one finding per distinct deviation. An end is named by its region, or by its nodes if others conform."""
+    """Return one finding per distinct MTU deviation, naming whole regions, or nodes if only some are affected."""
     probed = grouped((_pair(path), path) for path in paths)
 
     def describe(affected: Iterable[ProbeEndpoint], ends: Iterable[ProbeEndpoint]) -> str:
@@ -672,7 +672,7 @@ def _is_local_pool(plan: Plan, pool: AddressPool) -> bool:
 
 
 def _database_pod_mtu_faults(mtu: Mtu, *, failing_paths: bool) -> Iterator[Finding]:
-    """Yield a violation for each database pod with another MTU, or else for each that loses full-size segments.
+    """Report database pods whose MTU differs from new pods' or, if there are none, that lose full-size segments.
 
     With `failing_paths`, the probe pods have shown a fault of the path, which explains any lost segments.
     """
@@ -760,7 +760,7 @@ def _check_large_row(read: CrossRegionRead, controls: Collection[RegionPair]) ->
 
 
 def _why_row_is_undecided(read: CrossRegionRead, error: str, controls: Collection[RegionPair]) -> str:
-    """Return why the read says nothing about the path, or ""."""
+    """Return why the read of a large row says nothing about the network path; "" if it is conclusive."""
     if refusal := explain_rejection(error, read.code):
         return refusal
     if read.seen:

@@ -72,7 +72,7 @@ def test_database_pods_reach_peers_and_dependencies(
 def _ports_by_target_role(
     plan: Plan, policies: Policies, enforcement: Enforcement
 ) -> dict[str, set[tuple[str, str, int]]]:
-    """Return the `_declared_ports` from the database that can be probed: to its peers, then to each other role."""
+    """Return, by target role, the (source region, target region, port) that database pods must reach in probes."""
     alone = _regions_without_peer(enforcement)
     peers = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a != b or a not in alone}
     others = {role.name for role in intent_of(plan).roles} - {DATABASE}
@@ -107,7 +107,7 @@ def _connected_regions(plan: Plan, enforcement: Enforcement) -> set[tuple[str, s
 
 
 def _with_refuted_answers(plan: Plan, finding: Finding, connected: Container[tuple[str, str]]) -> Finding:
-    """Limit what a blocked flow refutes to connectivity between pods, unless it cuts the RPC port between regions.
+    """Return a blocked flow's finding, limited to refuting pod connectivity unless it cuts RPC between regions.
 
     Survival is refuted only if a policy denies the RPC port between regions, or it fails where none connects.
     """
@@ -121,7 +121,7 @@ def _with_refuted_answers(plan: Plan, finding: Finding, connected: Container[tup
 
 
 def _ambient_mode_remarks(plan: Plan, policies: Policies) -> Iterator[str]:
-    """Yield a remark for each database in Istio's ambient mode. Our pods opt out, and do not use its HBONE tunnel."""
+    """Yield a remark for each database namespace in Istio's ambient mode, whose HBONE port no probe tests."""
     for namespace in policies.namespaces:
         has_database = namespace.name == database_of(plan).namespace(namespace.region)
         if has_database and ("istio.io/dataplane-mode", "ambient") in namespace.labels:
@@ -211,7 +211,7 @@ def test_declared_clients_reach_sql(plan: Plan, policies: Policies, enforcement:
 def _intended_flows_between(
     plan: Plan, enforcement: Enforcement, *, sources: Container[str], targets: Container[str]
 ) -> list[ObservedFlow]:
-    """Return the declared, direct flows from some roles to others."""
+    """Return the probed, direct flows that policy should allow from the roles `sources` to the roles `targets`."""
     return [
         flow
         for flow in flows_by_intent(enforcement, intent_of(plan))[True]
@@ -226,7 +226,7 @@ def _declared_ports(plan: Plan, source: str, target: str) -> set[tuple[str, str,
 
 
 def _client_ports(plan: Plan, policies: Policies, role: str) -> set[tuple[str, str, int]]:
-    """Return the `_declared_ports` from a role to the database, for the regions in which it can be probed."""
+    """Return the declared (source region, target region, port) from a role to the database that can be probed."""
     declared = _declared_ports(plan, role, DATABASE)
     return {pair for pair in declared if _has_test_pods(plan, role) or pair[0] in _regions_with(plan, policies, role)}
 
@@ -244,7 +244,7 @@ def _regions_with(plan: Plan, policies: Policies, role: str) -> set[str]:
 
 
 def _dependency_ports(plan: Plan, policies: Policies, role: str) -> set[tuple[str, str, int]]:
-    """Return the `_declared_ports` from the database to a role, for the regions in which the role has pods."""
+    """Return the declared (source region, target region, port) from the database to a role, where it has pods."""
     regions = _regions_with(plan, policies, role)
     return {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, role) if b in regions}
 

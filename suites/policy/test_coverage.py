@@ -116,7 +116,7 @@ class _DatabaseSelection:
         return Findings(violations=[self._with_policy_step(pod, violation)])
 
     def _with_policy_step(self, pod: Endpoint, violation: Finding) -> Finding:
-        """Name the policies that the other regions have. If the cluster has one too, the labels may be wrong."""
+        """Return the violation with a setup step, and a fix if the cluster lacks policies that other regions have."""
         region = pod.cluster
         elsewhere = self._selecting_policies_elsewhere(region)
         names = {name for name, _ in elsewhere}
@@ -159,7 +159,7 @@ class _DatabaseSelection:
         return None
 
     def _describe_mismatch(self, local: list[Policy], pod: Endpoint) -> str:
-        """Describe a cluster that has no policies or those of another region; otherwise return ""."""
+        """Describe a cluster whose policies are absent, not enforced or meant for another region; or return ""."""
         if ignored := [
             f"{ignored.rule}: {ignored.explanation}"
             for ignored in self.snapshot.ignored
@@ -319,7 +319,7 @@ def test_remote_endpoints_are_known(plan: Plan, policies: Policies) -> Verdict:
 
 
 def _network_set_gaps(plan: Plan, policies: Policies, local: str, remote: str) -> list[Gap]:
-    """Return the gaps that may hide a Calico policy which selects a network set with the remote pods."""
+    """Return the gaps in two regions' policies and pods, which may hide a Calico network set for the remote pods."""
     if plan.cni is not Cni.CALICO_BGP:
         return []
     return [gap for gap in policies.gaps_in("objects", "endpoints") if gap.region in (local, remote)]
@@ -398,7 +398,7 @@ def _reassigned_addresses(subject: str, view: RemoteEndpoints, others: Iterable[
 
 
 def _missing_addresses(subject: str, lacking: Mapping[tuple[str, str], Sequence[RemoteEndpoints]]) -> Iterator[Finding]:
-    """Report each group of views once. The keys of `lacking` are (source, missing pods)."""
+    """Report the remote database pod addresses that a cluster lacks, once per (source, missing pods) in `lacking`."""
     for (source, absent), views in lacking.items():
         nodes = format_list(view.node for view in views if view.node)
         origin = f"{source} on {nodes}" if nodes else source
@@ -406,7 +406,7 @@ def _missing_addresses(subject: str, lacking: Mapping[tuple[str, str], Sequence[
 
 
 def _merge_network_sets(views: Iterable[RemoteEndpoints]) -> Iterator[RemoteEndpoints]:
-    """Merge the network sets into one view, since each may list a single pod."""
+    """Yield the views of remote endpoints, with all network sets merged into one, since each may list one pod."""
     sets = []
     for view in views:
         if view.source == NETWORK_SET:

@@ -87,7 +87,7 @@ def _regions_without_listeners(enforcement: Enforcement) -> set[str]:
 
 
 def _required_between_database_pods(plan: Plan, without_listeners: set[str]) -> dict[Hashable, str]:
-    """Name the probes that must have run, by (source region, target region, protocol)."""
+    """Return the names of the required probes of undeclared ports, by (source region, target region, protocol)."""
     names = [region.name for region in plan.regions]
     return {
         (a, b, protocol): PathRef(
@@ -142,7 +142,7 @@ def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcemen
 
 
 def _required_from_pods_without_role(plan: Plan) -> dict[Hashable, str]:
-    """Name the probes that must have run, by (source region, target region, port)."""
+    """Return the names of the required probes from pods without a role, by (source region, target region, port)."""
     names = [region.name for region in plan.regions]
     return {
         (a, b, port): PathRef(

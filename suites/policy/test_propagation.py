@@ -145,7 +145,7 @@ def _check_flows_with_labels(
 
 
 def _is_inconclusive(flow: ObservedFlow, intended: bool | None) -> bool:
-    """For a flow that is no violation, return whether it also fails to show that policy applies."""
+    """Return whether a probed flow, known to be no violation, shows nothing about policy. `intended` means allowed."""
     if flow.result is FlowResult.BLOCKED:
         return bool(intended or (intended is False and flow.uncertainty))
     return flow.result is FlowResult.UNDECIDED
@@ -180,7 +180,7 @@ def _check_denial_ends(flows: Iterable[ObservedFlow]) -> Findings:
 
 
 def _check_access_ends(flows: Sequence[ObservedFlow]) -> Findings:
-    """Check that database pods lose access to a pod without the labels, if they have none to the pod next to it."""
+    """Check that database pods that cannot reach a pod without a role cannot reach an unlabelled test pod either."""
     neighbours = {(flow.source, flow.target.region): flow for flow in flows if flow.target.kind is PeerKind.NO_ROLE}
     found = Findings()
     for flow in flows:
@@ -223,7 +223,7 @@ def _blocked_finding(group: list[ObservedFlow]) -> Finding:
 
 
 def _established_remarks(enforcement: Enforcement) -> Iterator[str]:
-    """Report on established connections. They are not evaluated, since conntrack may keep them open."""
+    """Yield remarks on whether established connections stayed open or stalled when policy began to apply."""
     flows = [flow for flow in observed_flows(enforcement) if flow.trial.mode is ProbeMode.ESTABLISHED]
     for result, text in ((FlowResult.PASSED, "stayed open"), (FlowResult.BLOCKED, "stalled")):
         if group := [flow for flow in flows if flow.result is result]:
@@ -262,7 +262,7 @@ def check_removal(plan: Plan, policies: Policies, removal: PolicyRemoval) -> Ver
 
 
 def _check_reopening(predictor: PolicyPredictor, triples: Iterable[Sequence[ObservedFlow]]) -> Findings:
-    """Check each connection's flows before, during and after the policy: it must be denied, then open."""
+    """Check that each connection was denied under the temporary policy, and is open after its deletion."""
     by_problem = grouped((_problem(predictor, before, during, after), after) for before, during, after in triples)
     found = Findings(examined=len(by_problem.pop("", [])))
     for cause in (_STALE, _FILTERED):
@@ -286,7 +286,7 @@ def _unprobed_region_pairs(plan: Plan, flows: Iterable[ObservedFlow]) -> Iterato
 
 
 def _problem(predictor: PolicyPredictor, before: ObservedFlow, during: ObservedFlow, after: ObservedFlow) -> str:
-    """Return the reason why a connection does not show the effect of the deletion; "" if it does."""
+    """Return why a connection was not shown to be denied under the temporary policy and open after it; or ""."""
     if during.result is FlowResult.PASSED:
         return "the temporary policy did not deny it: another policy allows it, or NetworkPolicy is not enforced"
     if after.result is FlowResult.PASSED:

@@ -141,7 +141,7 @@ def _describe_omitted(policies: Policies) -> list[str]:
 
 
 def _without_test_copies(plan: Plan, snapshot: PolicySnapshot, unmatched: list[DeadRule]) -> list[DeadRule]:
-    """Drop the rules in the test namespace that match while test pods exist.
+    """Return the `unmatched` rules, without those of the test namespace that would match while test pods exist.
 
     A namespaced policy has to be copied there to be tested, and selects nothing between runs.
     """
@@ -180,7 +180,7 @@ def _evaluation_gaps(plan: Plan, snapshot: PolicySnapshot, dead: Iterable[DeadRu
 
 
 def _findings(plan: Plan, snapshot: PolicySnapshot, dead: Iterable[DeadRule], expected: str) -> Iterator[Finding]:
-    """Yield one finding per policy and explanation."""
+    """Yield findings for the `dead` policy rules, which have no effect: one per policy and explanation."""
     by_policy: defaultdict[tuple[str, str, str], list[str]] = defaultdict(list)
     for dead_rule in dead:
         policy, rule = _split_path(dead_rule.rule)
@@ -207,13 +207,13 @@ def _selects_mesh_pods(plan: Plan, snapshot: PolicySnapshot, cluster: str, path:
 
 
 def _split_path(rule: str) -> tuple[str, str]:
-    """Split a path into (policy, rule); the rule is "" for the path of a policy."""
+    """Split the path of a policy rule into (policy, rule); the rule is "" if the path names only a policy."""
     suffix = _RULE_SUFFIX.search(rule)
     return (rule[: suffix.start()], suffix[0].lstrip("/")) if suffix else (rule, "")
 
 
 def _placeholder_pods(plan: Plan, policies: Policies) -> Iterator[Endpoint]:
-    """Yield a placeholder pod per role and region: a rule for clients is valid before any client runs.
+    """Yield a placeholder pod for each declared role and region, so that selectors match before real pods run.
 
     The database role gets one only in regions without database pods.
     """
@@ -346,7 +346,7 @@ def _check_default_cluster(snapshot: PolicySnapshot, peer: _PeerSelector) -> Fin
 def _relies_on_default(
     plan: Plan, policies: Policies, snapshot: PolicySnapshot, peer: _PeerSelector, peers: list[_PeerSelector]
 ) -> bool:
-    """Return whether a selector allows the labels of remote database pods that no selector with a cluster allows."""
+    """Return whether an allow selector matches a remote database pod that no selector with a cluster label matches."""
     explicit = _sibling_selectors_with_cluster(peer, peers)
     pods = (
         pod for region in plan.others(peer.policy.region) for pod in database_endpoints(plan, policies, region.name)

@@ -258,7 +258,7 @@ def _blocked_ranges(sample: LossSample) -> list[tuple[int, int]]:
 
 
 def _blocked_source_ports(samples: Sequence[LossSample]) -> Iterator[Finding]:
-    """Name the clients whose connections fail by their source port."""
+    """Yield findings for the paths on which connections fail from whole ranges of source ports."""
     ranges: defaultdict[NodePair, list[tuple[int, int]]] = defaultdict(list)
     for sample in samples:
         if sample.delivered:
@@ -297,13 +297,13 @@ def _pods(cells: Cells) -> Cells:
 
 
 def _confirmed_blackouts(samples: Sequence[HeartbeatSample]) -> set[NodePair]:
-    """Return the pairs with a blackout that the agent at the other end confirms with one of its own."""
+    """Return the node pairs whose heartbeat had a blackout in both directions."""
     seen = {sample.pair for sample in samples if sample.blackouts}
     return {pair for pair in seen if NodePair(pair.target, pair.source) in seen}
 
 
 def _check_heartbeats(samples: Sequence[HeartbeatSample]) -> tuple[list[Finding], list[str]]:
-    """Return (violations, remarks). A blackout that only one end saw is a remark."""
+    """Return (violations, remarks) for heartbeat blackouts between nodes. One seen by only one end is a remark."""
     answered = {sample.pair: sample for sample in samples if sample.answered}
     confirmed = _confirmed_blackouts(samples)
     violations = [
@@ -447,7 +447,7 @@ def _table_violations(table: ConntrackTable, budgets: Budgets) -> Iterator[Findi
 
 
 def _unread_data_planes(plan: Plan, conntrack: Conntrack) -> Mapping[DataPlane, Sequence[NodeKey]]:
-    """Return the nodes that have a data plane other than netfilter, and no table of it."""
+    """Return, by data plane other than netfilter, the nodes whose connection table of that data plane was not read."""
     planes = {(region, node): plane for region, node, plane in conntrack.data_planes}
     if plan.cni is Cni.CILIUM_CLUSTERMESH:
         planes = {(table.region, table.node): DataPlane.CILIUM for table in conntrack.tables} | planes
@@ -505,7 +505,7 @@ def _failing_ports(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator
 
 
 def _failures_only_of_service(to_service: Sequence[Finding], to_pods: Sequence[Finding]) -> list[Finding]:
-    """Return the failures through the Service that no violation on the way to a pod accounts for."""
+    """Return the failures through the database's Service whose client has no violation toward a database pod."""
     proven = [finding for finding in to_pods if not finding.advisory]
     return [
         replace(finding, symptom_of=_CONNECTIONS)
@@ -521,7 +521,7 @@ def _with_refuted_questions(finding: Finding) -> Finding:
 
 
 def _member_loss(exchanges: Sequence[PayloadExchange]) -> Cells:
-    """Count the lost and sent segments by node pair. Other requirements cover connections that fail altogether."""
+    """Return the (lost, sent) TCP segments between database pods by node pair, for answered connections only."""
     attempts = ((exchange.pair, attempt) for exchange in exchanges for attempt in exchange.attempts)
     return count_cells(
         (pair, attempt.lost, attempt.sent) for pair, attempt in attempts if attempt.outcome == "answered"
@@ -587,7 +587,7 @@ def _unanswered_ports(exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]
 
 
 def _declines_tls(exchange: PayloadExchange) -> bool:
-    """Return whether a server rejected the ClientHello briefly, as one without TLS does. A reset may be a filter's."""
+    """Return whether the server answered with less than a segment and completed no TLS handshake, as without TLS."""
     last = exchange.attempts[-1]
     return _outcomes(exchange) == ["answered"] and 0 < last.received < last.mss and _dial_seconds(exchange) is None
 
@@ -649,7 +649,7 @@ def _format_servers(place: Place, exchanges: Sequence[PayloadExchange]) -> str:
 
 
 def _blocked_clients(port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
-    """Report the clients that cannot connect to a pod's port, which another node of the same region reaches."""
+    """Report the nodes that cannot connect to a database pod's port, although another node of their region can."""
     reached = {
         (exchange.pair.source[0], exchange.pair.target, exchange.pod)
         for exchange in exchanges
@@ -719,12 +719,12 @@ def _always_times_out(exchange: PayloadExchange) -> bool:
 
 
 def _dial_seconds(exchange: PayloadExchange) -> float | None:
-    """Return how long the connection with a large ClientHello took; None if there was none."""
+    """Return the seconds that the first completed TLS handshake with a large ClientHello took, or None."""
     return next((dial.seconds for dial in exchange.dials[::2] if dial.outcome == "completed"), None)
 
 
 def _failed_tls_handshakes(port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
-    """Name the paths on which a Go client would not complete its TLS handshake with a port."""
+    """Report the paths on which TLS to `port` times out, or fails with a ClientHello as large as Go's."""
     dialled = [exchange for exchange in exchanges if exchange.port == port and exchange.dials]
     yield from _rejected_large_hellos(port, dialled)
     yield from _dial_timeouts(port, dialled, _prompt_clients(exchanges))
@@ -854,7 +854,7 @@ def _ignored_lookup_remarks(ignored: set[RouteLookup]) -> list[str]:
 
 
 def _meaningful_lookups(lookups: Sequence[RouteLookup]) -> list[RouteLookup]:
-    """Return the route lookups, without those for pods on a node that refuses all of them, as it may with eBPF."""
+    """Return the route lookups, except those from pods on a node whose kernel discards them all, as with eBPF."""
     forwarding = {lookup.pair.source for lookup in lookups if lookup.origin and not lookup.discarded}
     return [lookup for lookup in lookups if not lookup.origin or lookup.pair.source in forwarding]
 

@@ -55,7 +55,7 @@ def test_pods_reach_each_other_inside_clusters(plan: Plan, reachability: Reachab
 
 
 def _with_paths(verdict: Verdict, matrix: ReachabilityMatrix, scope: ProbeScope) -> Verdict:
-    """Add the node pairs that a met verdict has probed. As a control, it overrules findings only on those."""
+    """Return a met verdict with the node pairs that connected over TCP as its `paths`; any other one unchanged."""
     if verdict.outcome is not Outcome.MET:
         return verdict
     nodes = [Place(endpoint.region, endpoint.node) for endpoint in matrix.endpoints]
@@ -70,7 +70,7 @@ def _with_paths(verdict: Verdict, matrix: ReachabilityMatrix, scope: ProbeScope)
 def check_each_family(
     plan: Plan, matrix: ReachabilityMatrix, evaluate: Callable[[ReachabilityMatrix], Verdict]
 ) -> Verdict:
-    """Return the worse of the IPv4 and IPv6 verdicts with the findings of both; for IPv4 only, the first."""
+    """Evaluate IPv4 and, with dual stack, IPv6; return the worse verdict, with the findings of both."""
     ipv4 = evaluate(matrix)
     if not plan.dual_stack:
         return ipv4
@@ -128,7 +128,7 @@ def _nodes_without_probe_pod(plan: Plan, inventory: Inventory, matrix: Reachabil
 
 
 def _has_node_pairs(region: RegionPlan, matrix: ReachabilityMatrix) -> bool:
-    """Return whether a region should have probes between nodes. One without limits may have shrunk to one node."""
+    """Return whether a region has several planned nodes, and has not shrunk to a permitted minimum of one."""
     nodes = {endpoint.node for endpoint in matrix.endpoints if endpoint.region == region.name}
     has_shrunk = len(nodes) == region.min_node_count == 1
     return region.node_count > 1 and not has_shrunk

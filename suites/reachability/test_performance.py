@@ -176,7 +176,7 @@ def test_jitter_within_budget(plan: Plan, performance: PathPerformance) -> Verdi
 
 @requirement("NET-POD-019")
 def test_throughput_of_every_node(plan: Plan, performance: PathPerformance) -> Verdict:
-    """Verify the payload of every node pair, and its throughput against the budget and its peers (NET-POD-019)."""
+    """Verify that transfers between all node pairs arrive intact, within budget and like their peers (NET-POD-019)."""
     budgets = plan.budgets
     samples = {sample.pair: sample for sample in performance.transfers if not sample.pair.on_host}
     limits = throughput_limits(budgets, samples.values())
@@ -206,7 +206,7 @@ def test_throughput_of_every_node(plan: Plan, performance: PathPerformance) -> V
 def _pairs_below_limit(
     samples: Mapping[NodePair, ThroughputSample], limits: Mapping[NodePair, float]
 ) -> tuple[set[NodePair], set[NodePair]]:
-    """Return the pairs whose path is shown to be slow, and those that were slow for an unknown reason."""
+    """Return the node pairs below their throughput limit: (those with a provably slow path, the undecided ones)."""
     slow: set[NodePair] = set()
     undecided: set[NodePair] = set()
     for pair, sample in samples.items():
@@ -244,7 +244,7 @@ def _throughput_findings(
     limits: Mapping[NodePair, float],
     harmless: set[Rewrite],
 ) -> Iterator[Finding]:
-    """Describe each slow place. It is in the underlay if transfers between the nodes themselves are slow too."""
+    """Yield a finding for each node or link with low pod throughput; in the underlay if the hosts are slow too."""
     samples = {sample.pair: sample for sample in performance.transfers}
     hosts = {
         replace(transfer.pair, on_host=False): transfer for transfer in performance.transfers if transfer.pair.on_host
@@ -266,7 +266,7 @@ def _throughput_findings(
 def _explain_low_throughput(
     found: Sequence[ThroughputSample], limits: Mapping[NodePair, float], harmless: set[Rewrite]
 ) -> tuple[str, bool]:
-    """Return the likely cause, and whether it is an MTU black hole."""
+    """Return the likely cause of the low throughput in these samples, and whether it is an MTU black hole."""
     if any(window_limit(sample) < limits[sample.pair] for sample in found):
         return f"the path {Rewrite.WINDOW_SCALE.value}, which limits the data in flight", False
     if all(sample.stalled for sample in found):
@@ -281,7 +281,7 @@ def _describe_throughput(found: Sequence[ThroughputSample]) -> str:
 
 
 def _is_only_below_peers(budgets: Budgets, found: Sequence[ThroughputSample]) -> bool:
-    """Return whether all slow transfers could meet the throughput budget. Node sizes differ in bandwidth."""
+    """Return whether all these slow transfers could meet the throughput budget, and so only lag behind their peers."""
     return all(min(sample.ceiling, window_limit(sample)) >= budgets.throughput for sample in found)
 
 
@@ -298,7 +298,7 @@ def _slow_places(
     *,
     advisory: bool,
 ) -> list[Finding]:
-    """Return the places where significantly more than `share` of the round trips exceed their limit."""
+    """Return a finding for each node or link where significantly more than `share` of pod RTTs exceed `limit`."""
     samples = {sample.pair: sample for sample in performance.rtts if sample.microseconds}
     cells = {
         pair: (_count_over(sample.microseconds, limit(sample)), len(sample.microseconds))
@@ -350,7 +350,7 @@ def _mb(bytes_per_second: float) -> str:
 
 
 def _describe_slow_path(samples: Iterable[ThroughputSample], harmless: set[Rewrite]) -> str:
-    """Return the likely cause, with the header rewrites that all `samples` show and no fast path does."""
+    """Return the likely cause of low throughput, naming header rewrites that all `samples` and no fast path show."""
     common = set(Rewrite).intersection(*map(rewrites, samples)) - harmless
     suspects = [rewrite.value for rewrite in Rewrite if rewrite in common]
     cause = "traffic shaping, a saturated link or packet loss"

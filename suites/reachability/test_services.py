@@ -115,7 +115,7 @@ def _unqueried_clusters(plan: Plan, probes: Sequence[ServiceProbe]) -> Iterator[
 
 
 def _stale_nodes(plan: Plan, paths: Paths) -> list[Finding]:
-    """Name the nodes that do not learn a new Service, after any kube-proxy that is down there.
+    """Return findings for the nodes that do not learn a new Service, preceded by any kube-proxy that is down there.
 
     Without that measurement, kube-proxy proves nothing: clusters that have replaced it often keep it on no node.
     """
@@ -177,7 +177,7 @@ def _check_unrouted_services(plan: Plan, paths: Paths) -> Verdict:
 
 
 def _split_by_service_cidr(plan: Plan, probes: Sequence[ServiceProbe]) -> tuple[list[ServiceProbe], list[ServiceProbe]]:
-    """Return the queries of the planned regions to their own service CIDR, and those to other addresses."""
+    """Split the DNS queries into (those to the client's own service CIDR, those to other addresses)."""
     cidrs = {region.name: region.service_cidr for region in plan.regions}
     planned = [probe for probe in probes if probe.source.region in cidrs]
     local = [probe for probe in planned if probe.address in cidrs[probe.source.region]]
@@ -211,7 +211,7 @@ def _local_query_failures(conclusive: Sequence[ServiceProbe]) -> Iterator[Findin
 
 
 def _attribution_gaps(local: Sequence[ServiceProbe]) -> Iterator[Finding]:
-    """Report the regions in which a query does not show which cluster responds."""
+    """Yield a gap for each region in which a query to the local DNS ClusterIP does not show which cluster answered."""
     reasons: set[tuple[str, str]] = set()
     for probe in local:
         unattributed = probe.outcome is ProbeOutcome.OPEN and not probe.answered_by

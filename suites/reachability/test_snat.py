@@ -61,7 +61,7 @@ def test_policy_admits_translated_sources(plan: Plan, reachability: Reachability
 
 
 def _translated_sources(matrix: ReachabilityMatrix) -> Iterator[tuple[tuple[str, str], Endpoint]]:
-    """Yield (source region, target region) and the sending node, with the address that a listener saw."""
+    """Yield ((source region, target region), sending node with its SNAT address) for each probe that had SNAT."""
     for source, region, address in matrix.observed_sources:
         pod = matrix.endpoints[source]
         if address != pod.address and isinstance(address, IPv4Address):
@@ -69,7 +69,7 @@ def _translated_sources(matrix: ReachabilityMatrix) -> Iterator[tuple[tuple[str,
 
 
 def _check_ingress(evaluator: Evaluator, flows: list[Flow], nodes: list[Endpoint]) -> Findings:
-    """Report the first flow that is admitted from its pod, but not from the address of each node."""
+    """Report the first flow that ingress policy admits from its pod's IP, but not from a node's SNAT address."""
     for flow in flows:
         if not evaluator.decide_direction(flow, Direction.INGRESS).allowed:
             continue

@@ -179,7 +179,7 @@ def _check_shared_cluster_ids(clusters_by_id: Mapping[str, set[str]], configurat
 
 
 def _share_an_as(clusters: set[str], configuration: MeshConfiguration) -> bool:
-    """Return whether two clusters share an ASN. Only then does a shared cluster id matter (RFC 4456, section 8)."""
+    """Return whether any two of `clusters` share an ASN. Only then does a shared cluster id matter (RFC 4456, 8)."""
     asns = [identity.as_number for identity in configuration.identities if identity.region in clusters]
     return len(set(asns)) < len(asns)
 
@@ -298,7 +298,7 @@ def test_ebgp_sessions_are_established(
 def _sessions_with_unknown_hosts(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
 ) -> Iterator[Finding]:
-    """Report cross-cluster BGPPeers whose address no node has, but which a host answers. It can announce routes."""
+    """Report cross-cluster BGPPeers whose session is Established, although no node has the peer's address."""
     if inventory.gaps or inventory.unreachable:
         return
     owners = {node.internal_ip: node for node in inventory.registered_nodes if node.internal_ip is not None}
@@ -318,7 +318,7 @@ def _sessions_with_unknown_hosts(
 def _check_peering(
     plan: Plan, index: _SessionIndex, sessions: Sequence[ExpectedSession]
 ) -> tuple[list[_SessionFault], list[Node]]:
-    """Return (faults, unread nodes that could decide); both are empty if a session is Established at both ends."""
+    """Check that one of these BGP sessions is Established at both ends; return (faults, nodes left to read)."""
     errors = {session: index.check(session) for session in sessions if index.is_observed(session.node)}
     up = [session for session, error in errors.items() if error is None]
     if not up and len(errors) == len(sessions):
@@ -338,7 +338,7 @@ def _check_peering(
 def _check_remote_ends(
     plan: Plan, index: _SessionIndex, sessions: Iterable[ExpectedSession]
 ) -> list[_SessionFault | None]:
-    """Return the fault of each remote end that was read; None for one that is Established."""
+    """Return the fault at the peer's end of each BGP session, or None if it is Established; skip unread peers."""
     reverse = [
         ExpectedSession(session.peer, session.node, plan.region(session.node.region).as_number) for session in sessions
     ]
@@ -373,7 +373,7 @@ def _connection_findings(
 
 
 def _pairs_without_session(index: _SessionIndex, pairs: Iterable[RegionPair]) -> set[RegionPair]:
-    """Return those of the pairs of clusters between which every session is down, in both orders."""
+    """Return the cluster pairs of `pairs` between which every BGP session is down, each in both orders."""
     down = {pair for pair in pairs if _has_no_session(index, pair)}
     return down | {(remote, local) for local, remote in down}
 
@@ -396,7 +396,7 @@ def _cluster_peerings(plan: Plan, index: _SessionIndex) -> Iterator[list[Expecte
 
 
 def _configured_sessions(index: _SessionIndex, candidates: list[ExpectedSession]) -> list[ExpectedSession]:
-    """Return the candidates that exist or were not read, or all of them if there is no such one."""
+    """Return the candidate BGP sessions that exist or whose node was not read; all candidates if there are none."""
     return [
         session for session in candidates if index.find(session) or not index.is_observed(session.node)
     ] or candidates
@@ -510,7 +510,7 @@ def _missing_peerings(
 
 @dataclass(frozen=True)
 class _SessionFault:
-    """A deviation at one end of a session."""
+    """A deviation from the plan at one end of a BGP session."""
 
     node: Node
     peer: Node
@@ -553,18 +553,18 @@ class _SessionIndex:
         return replace(gap, observed="needs the tier node-access, which reads all nodes", reason=GapReason.UNSUPPORTED)
 
     def is_observed(self, node: Node) -> bool:
-        """Return whether the node's sessions were read. A RIB without a gap shows that an empty list is genuine."""
+        """Return whether the node's BGP sessions were read, even if it has none."""
         key = (node.region, node.name)
         queried = key in self._with_routes and not any((gap.region, gap.node) == key for gap in self._gaps)
         return key in self._sessions or queried
 
     def find(self, planned: ExpectedSession) -> list[BgpSession]:
-        """Return the node's sessions with the peer, in any state."""
+        """Return the observed BGP sessions of `planned.node` with `planned.peer`, in any state."""
         sessions, address = self._sessions.get((planned.node.region, planned.node.name), ()), planned.peer.internal_ip
         return [session for session in sessions if address is not None and session.peer_address == address]
 
     def is_down(self, node: Node, peer: Node) -> bool:
-        """Return whether the node is known to have no lasting session with the peer, whatever ASN is planned."""
+        """Return whether the node's BGP session with `peer` is known to be missing, down or flapping."""
         return self.is_observed(node) and self.check(ExpectedSession(node, peer, None)) is not None
 
     def check(self, planned: ExpectedSession) -> _SessionFault | None:
@@ -657,7 +657,7 @@ class _SessionIndex:
 
 
 def _with_other_address(fault: _SessionFault) -> _SessionFault:
-    """Name an end for which Calico has another address than the kubelet. That can be intended, so it needs a fault."""
+    """Return the fault with a cause and advice if Calico's address of either node differs from its InternalIP."""
     for node in (fault.node, fault.peer):
         address = parse_ipv4(dict(node.annotations).get(ADDRESS_ANNOTATION, "").partition("/")[0])
         if address and node.internal_ip and address != node.internal_ip and not fault.correction:
@@ -669,7 +669,7 @@ def _with_other_address(fault: _SessionFault) -> _SessionFault:
 
 
 def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> list[Finding]:
-    """Merge identical deviations with the same peer. The end that is misconfigured comes first, then larger groups."""
+    """Return one finding per peer and identical session fault: misconfigured ends first, then larger groups."""
     groups = grouped((replace(fault, node=fault.peer), fault.node) for fault in faults)
     return [
         Finding(
@@ -709,7 +709,7 @@ def _node_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
 
 
 def _reflector_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
-    """Return gaps for clusters whose expected sessions are undefined. NET-ROUTE-003 reports the violation."""
+    """Return a gap for each cluster without a route reflector or, in a full mesh, without observed nodes."""
     if plan.bgp is BgpTopology.FULL_MESH:
         return _node_gaps(plan, inventory)
     return [
@@ -720,7 +720,7 @@ def _reflector_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
 
 
 def _session_ends(plan: Plan, inventory: Inventory, routing: Routing, *, internal: bool) -> list[BgpSession]:
-    """Return the session ends either within clusters or between them."""
+    """Return the observed BGP sessions with peers in the same cluster if `internal`, otherwise all the others."""
     cidrs = {region.name: region.node_cidrs for region in plan.regions}
     owners = {node.internal_ip: node.region for node in inventory.registered_nodes}
 
@@ -744,7 +744,7 @@ def _age_remarks(plan: Plan, inventory: Inventory, routing: Routing, *, internal
 
 
 def _describe_sessions(plan: Plan, inventory: Inventory, routing: Routing, *, internal: bool) -> str:
-    """Count the session ends by peer AS and state."""
+    """Return a summary that counts the internal or external BGP sessions by region, peer AS and state."""
     ends = _session_ends(plan, inventory, routing, internal=internal)
     if routing.from_node_status:
         return format_counts(f"{end.state} in {end.region}" for end in ends)

@@ -86,7 +86,7 @@ def _with_as_advice(finding: Finding, plan: Plan, identity: MeshIdentity, advice
 
 
 def _with_helm_values(plan: Plan, identities: Sequence[MeshIdentity], findings: Sequence[Finding]) -> Iterator[Finding]:
-    """Give the findings about Cilium's names and ids one next check for all clusters."""
+    """Yield the findings; those about Cilium's cluster name or id get advice that lists the planned Helm values."""
     planned = "; ".join(dict.fromkeys(filter(None, (_planned_values(plan, identity) for identity in identities))))
     advice = NextCheck(
         f"Compare Cilium's Helm values with the environment file, which has {planned}. "
@@ -160,7 +160,7 @@ def _mismatch_cause(region: RegionPlan, kind: str) -> str | None:
 
 
 def _planned_identity(plan: Plan, region: RegionPlan) -> dict[str, object]:
-    """Return the planned identifiers. NET-ROUTE-003 covers the route reflector cluster id."""
+    """Return a region's planned ASN, and Cilium cluster name and id, by kind; unset ones are omitted."""
     identifiers: dict[str, object] = {}
     if region.as_number is not None:
         identifiers[AS] = region.as_number

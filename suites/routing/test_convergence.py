@@ -61,7 +61,7 @@ def test_routes_converge_within_budget(
 def borrow_and_return(
     churn: PodChurn, node: Node, address: IPv4Address, observers: Sequence[ProbePod], budget: timedelta
 ) -> None:
-    """Run a pod with an address from another node's block: its /32 is advertised, and withdrawn when the pod ends."""
+    """Start and stop a pod with an address of another node's block, and time its /32's advertisement and withdrawal."""
     pod = churn.start(node.region, node.name, address=address)
     if pod.address != address:
         churn.record_gap(node.region, f"a pod at {address}", f"the CNI assigned {pod.address} instead")

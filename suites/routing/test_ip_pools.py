@@ -277,7 +277,7 @@ def test_traffic_between_clusters_is_not_masqueraded(
 
 
 def _check_snat_exemptions(plan: Plan, nodes: Mapping[NodeKey, Datapath], reachability: ReachabilityMatrix) -> Findings:
-    """Check each node's settings for each remote pod CIDR. Where they do not decide, a probe must have arrived."""
+    """Check that each node exempts remote pod CIDRs from SNAT. Unclear settings are a gap unless a probe arrived."""
     probed = _probed_paths(reachability)
     planned = {region.name for region in plan.regions}
     deviations: list[tuple[NodeKey, tuple[str, str]]] = []
@@ -302,7 +302,7 @@ def _check_snat_exemptions(plan: Plan, nodes: Mapping[NodeKey, Datapath], reacha
 
 
 def _probed_paths(reachability: ReachabilityMatrix) -> set[tuple[NodeKey, str]]:
-    """Return each node with each region in which a listener saw its probe."""
+    """Return the (sending node, target region) pairs for which a listener reported a probe's source address."""
     probed: set[tuple[NodeKey, str]] = set()
     for source, region, _ in reachability.observed_sources:
         sender = reachability.endpoints[source]
@@ -404,7 +404,7 @@ def _tunnel_source_sets(plan: Plan, inventory: Inventory, forwarding: Forwarding
         return sets
 
     def can_deviate(row: FilterSet) -> bool:
-        """Return whether an IP set can be wrong. One with only local nodes cannot, and differs between nodes."""
+        """Return whether an IP set of tunnel sources needs checking: it is empty, or not only local nodes."""
         if row.name not in names or row.region not in remote:
             return False
         local = all(covers(plan.region(row.region).node_cidrs, member) for member in row.members)
@@ -414,7 +414,7 @@ def _tunnel_source_sets(plan: Plan, inventory: Inventory, forwarding: Forwarding
 
 
 def _cluster_setting_deviations(plan: Plan, inventory: Inventory, identity: MeshIdentity) -> list[Finding]:
-    """Report wrong tunnel sources in FelixConfiguration/default. A missing subnet acts as a missing firewall rule."""
+    """Return findings for missing and unplanned tunnel sources in a cluster's default FelixConfiguration."""
     subject, accepted = ClusterRef(identity.region), identity.accepted_tunnel_sources
     findings = _source_deviations(subject, accepted, plan, inventory, identity.region)
     if not (missing := _missing_sources(accepted, plan, inventory, identity.region)):
@@ -502,7 +502,7 @@ def _encapsulation(plan: Plan, region: RegionPlan, addressing: Addressing) -> tu
 def _source_deviations(
     subject: str, accepted: tuple[IPv4Network, ...], plan: Plan, inventory: Inventory, region: str
 ) -> list[Finding]:
-    """Return a finding for each of `_missing_sources`, and then one for each unplanned source."""
+    """Return a finding for each remote node subnet that the `accepted` tunnel sources lack, then each unplanned one."""
     missing = [
         Finding(
             subject,
@@ -530,14 +530,14 @@ def _source_deviations(
 def _missing_sources(
     accepted: tuple[IPv4Network, ...], plan: Plan, inventory: Inventory, region: str
 ) -> dict[IPv4Network, str]:
-    """Return the remote node subnets that are not accepted, each with its region."""
+    """Return the remote node subnets that the `accepted` tunnel sources do not cover, each with its region."""
     others = (other for other in plan.others(region) if not _lists_every_node(accepted, other, inventory))
     subnets = {cidr: other.name for other in others for cidr in other.node_cidrs}
     return {cidr: name for cidr, name in subnets.items() if not covers(collapse_addresses(accepted), cidr)}
 
 
 def _lists_every_node(accepted: tuple[IPv4Network, ...], region: RegionPlan, inventory: Inventory) -> bool:
-    """Return whether a /32 per node replaces the region's subnets. That cannot work with autoscaling."""
+    """Return whether `accepted` has a /32 for every node of a region, and the region does not autoscale."""
     listed = {source.network_address for source in accepted if source.num_addresses == 1}
     if len(region.node_counts) > 1 or not any(covers(region.node_cidrs, address) for address in listed):
         return False

@@ -51,7 +51,7 @@ _NOT_INSTALLED = _Problem("probes fail, and BIRD does not install the route that
 
 
 class _Rib:
-    """The routes of one node."""
+    """The routes in one node's BIRD routing table (RIB)."""
 
     def __init__(self, routes: Sequence[RibRoute]) -> None:
         self._table = prefix_table(routes)
@@ -72,7 +72,7 @@ def _ribs(plan: Plan, routing: Routing) -> dict[NodeKey, _Rib]:
 
 @dataclass
 class _BlockRoutes:
-    """The routes from nodes to remote blocks, by their evidence. `left_to_felix` has the setting by region."""
+    """A tally of routes from nodes to remote IPAM blocks: reached by probes, only learned, wrong or undecided."""
 
     left_to_felix: Mapping[str, Setting]
     reached: int = 0
@@ -81,7 +81,7 @@ class _BlockRoutes:
     undecided: list[tuple[NodeKey, RemoteBlock]] = field(default_factory=list)
 
     def add(self, node: NodeKey, block: RemoteBlock, probed: ProbedAddresses, rib: _Rib | None) -> None:
-        """Judge one route. A probe that got through outweighs the RIB, because the kernel can keep a stale route."""
+        """Tally a node's route to a block as wrong, reached, undecided or learned, from its probes and its RIB."""
         if problem := rib and _find_problem(block, probed, rib):
             self.wrong.append((node, (block, problem)))
         elif probed.reached:
@@ -104,7 +104,7 @@ def test_nodes_reach_or_have_learned_all_remote_blocks(
     routing: Routing,
     reachability: ReachabilityMatrix,
 ) -> Verdict:
-    """Verify that every node reaches the remote blocks with a probe pod, and has learned the others (NET-ROUTE-008).
+    """Verify each node's route to each remote IPAM block: by a probe, or else in its BGP table (NET-ROUTE-008).
 
     A failed probe alone is no violation, because a filter has the same effect as a missing route.
     """
@@ -137,7 +137,7 @@ def test_nodes_reach_or_have_learned_all_remote_blocks(
 
 
 def _left_to_felix(plan: Plan, settings: RouteSettings) -> dict[str, Setting]:
-    """Return the regions in which Felix programs the routes between nodes, so that BIRD finds them in the kernel."""
+    """Return, by region, the setting that makes Felix instead of BIRD program the routes between nodes."""
     regions = {
         route.region
         for route, _ in distinct_rows(settings.routing.routes)
@@ -179,7 +179,7 @@ def _has_any(prefix: IPv4Network, addresses: set[IPv4Address]) -> bool:
 
 
 def _wrong_routes(routes: _BlockRoutes, settings: RouteSettings) -> Iterator[Finding]:
-    """Merge identical deviations across nodes and blocks into one finding each."""
+    """Yield findings for the wrong routes to remote blocks, merging nodes and blocks that have the same problem."""
     for nodes, details in group_by_location(routes.wrong):
         groups = grouped(((block.region, problem), block) for block, problem in details)
         for (region, problem), blocks in groups.items():

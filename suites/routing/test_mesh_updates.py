@@ -52,7 +52,7 @@ def test_nodes_receive_updates_of_remote_clusters(
 def _nodes_without_backends(
     plan: Plan, trials: Sequence[LoadBalancingTrial]
 ) -> tuple[list[tuple[NodeKey, str]], list[tuple[NodeKey, str]]]:
-    """Return (node, region that never served it): first where all connections succeeded, then where some failed."""
+    """Return (node, region whose backends never answered it) in two lists: without, and with, failed connections."""
     lacking: list[tuple[NodeKey, str]] = []
     undecided: list[tuple[NodeKey, str]] = []
     for trial in trials:
@@ -68,7 +68,7 @@ def _check_updates(
     lacking: list[tuple[NodeKey, str]],
     mesh: MeshUpdates,
 ) -> Findings:
-    """Report the nodes that lack a cluster's backends, with the likely cause."""
+    """Report the nodes that lack a remote cluster's backends of the global test Service, with the likely cause."""
     reached = {(trial.region, region) for trial in trials for region in trial.direct}
     found = Findings()
     for path, local, remote in _paths(plan, inventory, lacking):
@@ -85,7 +85,7 @@ def _check_updates(
 
 
 def _has_no_backends(trials: Sequence[LoadBalancingTrial], region: str) -> bool:
-    """Return whether not even a region's own nodes use its backends, as when nothing writes its EndpointSlices.
+    """Return whether no node reached a region's backends of the global Service, although it works in that region.
 
     A node's failed connections do not matter if it reaches the region's pods directly, and the Service works on it.
     """

@@ -72,7 +72,7 @@ def test_clustermesh_apiserver_is_redundant(plan: Plan, inventory: Inventory, co
 def test_clusters_have_several_addresses_of_a_node_port(
     plan: Plan, inventory: Inventory, federation: Federation
 ) -> Verdict:
-    """Verify that no cluster reaches another's clustermesh-apiserver through only one of its nodes (NET-ROUTE-004).
+    """Verify that no cluster has a stale or only one node address for a remote clustermesh-apiserver (NET-ROUTE-004).
 
     `cilium clustermesh connect` configures only the first node's address, unless it is given several.
     """
@@ -275,7 +275,7 @@ class _ConnectionFailure(NamedTuple):
 def _check_connection(
     connections: "_AgentConnections", agent: NodeKey, remote: RegionPlan
 ) -> tuple[_ConnectionFailure | None, bool]:
-    """Return the failure of an agent's connection or of the cache that it reads, and whether that is unobserved."""
+    """Return (failure or None, whether KVStoreMesh's link is unobserved) for an agent's connection to `remote`."""
     name = mesh_name(remote)
     link = connections.link(agent, name)
     problem = _problem(link) or _id_mismatch(link, remote)
@@ -362,7 +362,7 @@ def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federati
 
 
 def _remote_configs(federation: Federation, regions: Mapping[str, RegionPlan]) -> list[RemoteClusterConfig]:
-    """Return the configurations that name another planned cluster."""
+    """Return the remote cluster configurations that name a planned cluster other than their own."""
     return [
         config
         for config in federation.settings

@@ -125,7 +125,7 @@ def test_nodes_have_routes_to_all_remote_blocks(
 
 
 def _check_block_routes(fib: "_Fib") -> "_BlockRoutes":
-    """Examine the route that covers each remote block, and each more specific one."""
+    """Check every node's covering and more specific routes to each remote IPAM block, and return the deviations."""
     routes = _BlockRoutes()
     for nodes, block, covering, more_specific in fib.block_routes():
         routes.examined += len(nodes)
@@ -268,7 +268,7 @@ def _describe_service_route(route: FibRoute) -> str:
 
 
 def _local_service_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding) -> list[Finding]:
-    """Return the routes that Calico's BGP daemon has installed to its own cluster's service CIDR."""
+    """Return findings for kernel routes that Calico's BGP daemon has installed to its own cluster's service CIDR."""
     cidrs = {region.name: region.service_cidr for region in plan.regions if plan.cni is Cni.CALICO_BGP}
     deviations = [
         (node, (str(route.prefix), route.kind))
@@ -391,7 +391,7 @@ def _unplanned_prefix(
 
 
 def _originators(routing: Routing, prefix: IPv4Network) -> set[NodeKey]:
-    """Return the nodes that have the prefix, but not from BGP. Without AS paths, nothing else shows its origin."""
+    """Return the nodes that have the prefix only from a source other than BGP; none if AS paths were read."""
     if not routing.from_node_status:
         return set()
     holders: dict[bool, set[NodeKey]] = {True: set(), False: set()}
@@ -575,7 +575,7 @@ class _Fib:
     def unexpected_next_hops(
         self, block: RemoteBlock, route: FibRoute, endpoints: Sequence[IPv4Address | None]
     ) -> list[IPv4Address]:
-        """Return the next hops that are not the owner. If the owner is unknown, one of them must be no node at all."""
+        """Return a route's next hops that are not the block's owner; without a known owner, only if one is no node."""
         # Calico IPAM can borrow an address from another node's block.
         allowed = self.address_hosts.get(route.prefix) or block.endpoints
         unexpected = [address for address in endpoints if address is not None and address not in allowed]
@@ -661,7 +661,7 @@ class _Fib:
                     yield nodes, block, None, borrowed
 
     def unrouted_addresses(self) -> Iterator[_Deviation]:
-        """Yield the borrowed addresses, as blocks, that follow another node's route."""
+        """Yield a deviation for each node that lacks the /32 route it needs to a borrowed remote pod address."""
         borrowed = self._borrowed_addresses()
         for nodes in self._groups(self._routes):
             for block in borrowed[nodes[0][0]]:
@@ -671,7 +671,7 @@ class _Fib:
                     yield from product(nodes, [(block, _Problem(text, setting=setting, advice=FOLLOW_ROUTE))])
 
     def _borrowed_addresses(self) -> defaultdict[str, list[RemoteBlock]]:
-        """Return, by local region, the remote addresses that are hosted outside their block's node."""
+        """Return, by local region, the remote addresses in use on another node than their IPAM block's owner."""
         leaving = _terminating_addresses(self.inventory)
         absent = {excluded.node for excluded in self.inventory.absent_nodes}
         borrowed: defaultdict[str, list[RemoteBlock]] = defaultdict(list)
@@ -708,7 +708,7 @@ class _Fib:
                     yield from self._stale_route(nodes, route)
 
     def _stale_route(self, nodes: Sequence[NodeKey], route: FibRoute) -> Iterator[_Deviation]:
-        """Yield a route that matches no block, unless it leads to the host of its address."""
+        """Yield a deviation per node for a route that matches no IPAM block, unless it leads to its address's node."""
         region = next(other.name for other in self.plan.regions if covers(other.pod_cidrs, route.prefix))
         hops = [hop for hop in self.next_hops(nodes[0], route) if hop is not None]
         if route.prefix in self.address_hosts and self.address_hosts[route.prefix].issuperset(hops):
@@ -727,12 +727,12 @@ class _Fib:
         ]
 
     def missing_route_layer(self, node: NodeKey, block: RemoteBlock) -> Layer | None:
-        """Return the RIB layer if the node's RIB also lacks the block."""
+        """Return `Layer.RIB` if the node's RIB was read and lacks a route to the block, otherwise None."""
         prefixes = self._rib.get(node)
         return Layer.RIB if prefixes is not None and block.cidr not in prefixes else None
 
     def next_hop_layer(self, node: NodeKey, block: RemoteBlock) -> Layer | None:
-        """Return the FIB layer for a redistributed kernel route, and the RIB layer for another BGP route."""
+        """Return the layer at fault for a wrong next hop: FIB if redistributed, RIB if from BGP, otherwise None."""
         if block.cidr in self._kernel_imports:
             return Layer.FIB
         routes = self.tables[node].longest(block.cidr)
@@ -753,7 +753,7 @@ class _Fib:
         cause: _Explain | str | None = None,
         locate: _Locate | None = None,
     ) -> list[Finding]:
-        """Merge identical deviations across nodes and blocks into one finding each."""
+        """Return findings for route deviations, merging the nodes and blocks that have the same problem."""
         findings = []
         for nodes, details in group_by_location(deviations):
             groups = grouped(((block.region, problem), block) for block, problem in details)
@@ -798,7 +798,7 @@ class _Fib:
 
     @cached_property
     def settings(self) -> RouteSettings:
-        """The settings that decide routes."""
+        """The Calico settings that can explain a missing or wrong route."""
         return RouteSettings(self.inventory, self.addressing, self.configuration, self.routing)
 
     def missing_route_setting(self, nodes: Sequence[NodeKey], prefix: IPv4Network, origin: str) -> Setting | None:
@@ -907,7 +907,7 @@ class _BlockRoutes:
     def check_route(
         self, fib: _Fib, nodes: Sequence[NodeKey], block: RemoteBlock, route: FibRoute, *, is_covering: bool
     ) -> None:
-        """Check a route's type, then its output devices, then its next hops."""
+        """Record whether a route to a block discards packets, bypasses the tunnel or has a wrong next hop."""
         if route.kind != "unicast":
             self.missing += product(nodes, [(block, _Problem(_describe_kind(route), kind=route.kind))])
             return
@@ -939,7 +939,7 @@ class _BlockRoutes:
         *,
         is_covering: bool,
     ) -> None:
-        """Record the next hops that are not the block's owner. A route either covers the block or is more specific."""
+        """Record a route as misdirected if a next hop is not the block's owner, or as unknown if that is unclear."""
         if unexpected := fib.unexpected_next_hops(block, route, endpoints):
             qualifier = "" if is_covering else f"more specific route {route.prefix} has "
             text = f"{qualifier}next hop {format_list(map(fib.describe_host, unexpected))}"
@@ -1043,7 +1043,7 @@ class _PlannedPrefixes:
         self._unlisted = list(map(plan.region, inventory.unlisted_regions))
 
     def may_belong_to_unlisted_region(self, prefix: IPv4Network) -> bool:
-        """Return whether only the blocks or the settings of an unreachable cluster could justify a prefix."""
+        """Return whether a cluster that could not be listed may own the prefix: in its pod CIDR, or external."""
         return any(covers(region.pod_cidrs, prefix) or self.is_external(prefix) for region in self._unlisted)
 
     def validate(self, route: RibRoute, origin: int | None) -> str | None:
@@ -1057,7 +1057,7 @@ class _PlannedPrefixes:
         return None if origin in (None, *expected) or None in expected else f"belongs to {format_list(sorted(owners))}"
 
     def is_external(self, prefix: IPv4Network) -> bool:
-        """Return whether a route to the prefix would attract no traffic of pods, ClusterIPs or nodes."""
+        """Return whether the prefix overlaps no planned pod, service or node CIDR."""
         regions = self._plan.regions
         return not any(
             overlaps((*region.pod_cidrs, region.service_cidr, *region.node_cidrs), prefix) for region in regions
@@ -1165,7 +1165,7 @@ def check_node_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding, 
 def _required_routes(
     plan: Plan, nodes: Iterable[Node], observed: Container[NodeKey], *, services: bool
 ) -> Iterator[tuple[NodeKey, IPv4Network]]:
-    """Yield each observed node with each remote pod or service CIDR."""
+    """Yield (node, CIDR) for each observed node and each remote pod CIDR, or service CIDR if `services`."""
     for node in nodes:
         key = (node.region, node.name)
         if key not in observed:
@@ -1237,7 +1237,7 @@ def test_vpc_routes_pod_cidrs_to_nodes(
 def _blocks_by_route_table(
     tables: Iterable[tuple[RegionPlan, RouteTable]], addressing: Addressing
 ) -> Iterator[tuple[RouteTable, IpamBlock]]:
-    """Yield each route table with each pod CIDR of its region, unless the VPC allocates the pod addresses."""
+    """Yield (VPC route table, IPAM block of its region), except where the VPC allocates the pod addresses."""
     for region, table in tables:
         if not region.allocates_per_pod:
             yield from ((table, block) for block in addressing.blocks if block.region == table.region)

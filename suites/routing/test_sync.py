@@ -109,7 +109,7 @@ def _missing_or_wrong_entries(
 def _surplus_entries(
     entries: Iterable[KnownNode], regions: Mapping[str, RegionPlan], present: set[NodeKey] | None
 ) -> Iterator[_EntryProblem]:
-    """Report entries of unplanned clusters and of deleted nodes. `present` is None if the inventory is incomplete."""
+    """Report an agent's node list entries of unplanned clusters and, unless `present` is None, of deleted nodes."""
     for entry in entries:
         name = f"{entry.cluster}/{entry.name}"
         if entry.cluster not in regions:
@@ -230,7 +230,7 @@ _IdentityProblem = tuple[str, str, str, str | None]
 
 
 def _wrong_identities(item: IdentityCount, names: Mapping[str, RegionPlan]) -> Iterator[_IdentityProblem]:
-    """Report identities of an unplanned cluster, or else those out of range, or else missing ones."""
+    """Report an agent's Cilium identities of one cluster if it is unplanned, or some are out of range or missing."""
     if item.cluster not in names:
         actual = f"{item.identities} identities{did_you_mean(item.cluster, names)}"
         yield item.cluster, "a planned cluster name", actual, _MISNAMED
@@ -292,5 +292,5 @@ def _is_local(entry: KnownNode, region: str, regions: Mapping[str, RegionPlan]) 
 
 
 def _is_node_of(region: RegionPlan, address: IPv4Address | None, named: RegionPlan) -> bool:
-    """Return whether an address is that of a region's node. In a shared subnet, the `named` region decides."""
+    """Return whether an address is in `region`'s node CIDRs, and not also in those of a different `named` region."""
     return covers(region.node_cidrs, address) and (named.name == region.name or not covers(named.node_cidrs, address))

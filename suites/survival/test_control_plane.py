@@ -85,7 +85,7 @@ def test_healthy_regions_do_not_restart(plan: Plan, outages: Sequence[Outage]) -
 
 
 def _check_restarts(outage: Outage, region: str) -> Findings:
-    """Compare a region's database pods before and after the outage."""
+    """Check that none of a region's database pods was restarted or replaced during the outage."""
     before = [pod for pod in outage.before if pod.region == region]
     after = {pod.name: pod for pod in outage.after if pod.region == region}
     if not before or not after:
@@ -140,7 +140,7 @@ def _check_continuity(plan: Plan, relevant: Sequence[Outage], expected: str, reg
 
 
 def _delays(outage: Outage, regions: Sequence[str], limit: float) -> list[Window]:
-    """Return when the regions' agents, or their streams to the runner, were held up for a quarter of `limit`.
+    """Return the sorted windows in which the regions' probes were delayed or unobserved for over `limit` / 4 s.
 
     These samples are the control of the SQL clients: they use the same pods, kubelets, API servers and runner, but
     their way to the runner does not cross the network between regions.
@@ -152,7 +152,7 @@ def _delays(outage: Outage, regions: Sequence[str], limit: float) -> list[Window
 
 
 def _windows_between(delays: Sequence[Window], since: float, until: float) -> list[Window]:
-    """Return what remains of a window without the sorted delays."""
+    """Return the parts of the time from `since` to `until` that lie outside the sorted `delays`."""
     windows = []
     for start, end in (*delays, (until, until)):
         if since < min(start, until):
@@ -167,7 +167,7 @@ def _unconfirmed(finding: Finding, delays: Sequence[Window]) -> Finding:
 
 
 def _check_sessions(outage: Outage, regions: Sequence[str], delays: Sequence[Window]) -> Findings:
-    """Check that no session broke during the fault. A failed control turns a violation into a gap."""
+    """Check that no SQL session broke during the fault. It is a gap if probes were delayed or sessions broke before."""
     found = Findings()
     for region in regions:
         found.add(_check_region_sessions(outage, region, delays))
@@ -245,7 +245,7 @@ def _tally_probes(
 
 
 def _long_losses(successes: Sequence[float], injected: float, healing: float, limit: float) -> list[Window]:
-    """Return the windows of over `limit` seconds without an answer, if the path worked before the fault."""
+    """Return the windows of over `limit` seconds without an answered probe; [] if the path never worked before."""
     times = [at for at in successes if at < healing]
     if not any(at < injected for at in times):
         return []

@@ -212,7 +212,7 @@ def _describe_rto(slowest: Availability, budget: float, user_data: UserDataFindi
 
 
 def _describe_rpo(plan: Plan, outages: Sequence[Outage]) -> str:
-    """Claim RPO 0 only if the histories of these outages prove it."""
+    """Return a text that states RPO 0 if these outages' histories prove it, or else that it is not confirmed."""
     durability = check_durability(plan, outages)
     if durability.outcome is not Outcome.MET:
         return "RPO 0 not confirmed: see DB-SURV-005"
@@ -220,7 +220,7 @@ def _describe_rpo(plan: Plan, outages: Sequence[Outage]) -> str:
 
 
 def _check_goals(plan: Plan, database: Database) -> tuple[list[Finding], list[Finding]]:
-    """Return (violations, gaps) for the configuration. For CockroachDB they include those of DB-SURV-012."""
+    """Return (violations, gaps) for CockroachDB's survival goals, or PostgreSQL's synchronous replication."""
     subject = "the database"
     if database.engine == POSTGRESQL:
         expected = "synchronous cross-region replication"
@@ -380,7 +380,7 @@ def _post_recovery_gaps(outage: Outage, recovered: float) -> list[Finding]:
 
 
 def _rejoin_stalls(plan: Plan, outage: Outage) -> list[str]:
-    """Describe the stalls of surviving regions during the rejoin. Without a quorum, there was no service to stall."""
+    """Describe surviving regions' stalls above the budget during the rejoin; [] unless a majority survived."""
     if 2 * len(outage.regions) >= len(plan.regions):
         return []
     return [

@@ -103,7 +103,7 @@ def test_quorum_loss_stops_writes_without_data_loss(
 
 
 def _unless_quorum_is_lost(plan: Plan, database: Database, outages: Sequence[Outage], expected: str) -> Verdict | None:
-    """Return the verdict if two of four regions keep a quorum, or if that is unknown."""
+    """Return an early verdict if two of four regions may keep a quorum in these outages; otherwise None."""
     if not outages or len(plan.regions) != 4 or has_primary(database):
         return None
     # Two of four regions can hold three of CockroachDB's five voters. The workload's ranges are not in the facts,
@@ -128,7 +128,7 @@ def _count_quorate_ranges(
 
 
 def _check_writes_stop_and_resume(plan: Plan, outage: Outage, limit: float) -> Findings:
-    """No region may acknowledge a write. Only the surviving ones must show attempts, and resume."""
+    """Check that no region acknowledged a write during the outage, and that survivors resume within `limit` seconds."""
     found = Findings()
     for region in plan.regions:
         writes = _check_minority_writes(outage, region.name)
@@ -182,7 +182,7 @@ def test_recovery_from_pod_loss_in_every_region(plan: Plan, outages: Sequence[Ou
 
 
 def _impact_of(plan: Plan, database: Database, outage: Outage) -> Impact:
-    """Return the recorded impact, or else predict it for the pods that ran before the outage."""
+    """Return the outage's recorded impact on quorum, or else predict it from the pods that ran before the outage."""
     pods = tuple((pod.region, pod.name) for pod in outage.before)
     return outage.impact or predict_impact(plan, replace(database, pods=pods), outage.mode, outage.regions)
 

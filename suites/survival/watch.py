@@ -25,7 +25,7 @@ def watch_catalogue() -> Catalogue:
 
 
 def watch_verdicts(fleet: Fleet, result: WatchResult, expected_loss: str | None) -> dict[str, Verdict]:
-    """Return the verdicts by requirement."""
+    """Evaluate the result of `meshproof watch`, and return the verdicts by requirement id."""
     plan = fleet.plan
     record = result.records[0]
     verdicts = {}
@@ -59,7 +59,7 @@ def _check_survival(plan: Plan, record: Outage) -> dict[str, Verdict]:
 
 
 def _check_service(plan: Plan, result: WatchResult) -> Verdict:
-    """Judge the database's service during a change. Nodes may be down while others serve, provided that they return."""
+    """Verify that the database was degraded for at most the RTO during a watch, and that stopped nodes returned."""
     totals = result.totals
     redundancy = [indicator for indicator in totals.indicators if indicator.kind is Kind.REDUNDANCY]
     found = check_service(
@@ -94,7 +94,7 @@ def _total_downtime(totals: Totals) -> float:
 
 
 def _check_final_health(plan: Plan, result: WatchResult) -> Findings:
-    """Check that the database is healthy again. It is a gap if it is not overdue, or other observations failed."""
+    """Check that the database was healthy when the watch ended. It fails only if overdue and fully observed."""
     if not result.unhealthy:
         return Findings()
     expected = f"healthy within {plan.budgets.rejoin.total_seconds():g} s of the change"

@@ -58,7 +58,7 @@ def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
 
 
 def _with_declared_ca(tls: Tls, handshakes: list[PresentedChain]) -> list[PresentedChain]:
-    """Return the handshakes whose CA is declared. That of a separate console certificate needs `console_ca_file`."""
+    """Return the console handshakes whose CA is known: all with `console_ca_file`, else those of node certificates."""
     if tls.console_cas:
         return handshakes
     return [handshake for handshake in handshakes if not _is_separate(tls, handshake)]
@@ -78,14 +78,14 @@ def _console_gaps(plan: Plan, tls: Tls, handshakes: list[PresentedChain], plain:
 
 
 def _is_separate(tls: Tls, handshake: PresentedChain) -> bool:
-    """Return whether a port presents another certificate than a node's, to which `ca_file` applies."""
+    """Return whether a handshake presented a certificate that no database pod presents on its SQL port."""
     sql_chains = [other.chain for other in tls.presented if other.port is DatabasePort.SQL]
     of_nodes = {chain[0].fingerprint for chain in sql_chains if chain}
     return bool(handshake.chain) and handshake.chain[0].fingerprint not in of_nodes
 
 
 def _console_defect(tls: Tls, handshake: PresentedChain) -> str:
-    """Return why a client rejects the handshake, or "". The name under which browsers reach the port is unknown."""
+    """Return why a client would reject a console port's TLS handshake, or "". Host names are not checked."""
     if not handshake.chain:
         return f"TLS handshake failed: {handshake.detail}" if handshake.verified is False else ""
     if not handshake.chain[0].server and _is_separate(tls, handshake):
@@ -97,7 +97,7 @@ def _console_defect(tls: Tls, handshake: PresentedChain) -> str:
 
 
 def _console_remarks(tls: Tls, handshakes: list[PresentedChain], declared: list[PresentedChain]) -> Iterator[str]:
-    """Describe each defect of a separate certificate once. The database works regardless."""
+    """Yield one remark per defect of the console certificates (ui.crt) whose CA is not declared."""
     separate = [handshake for handshake in handshakes if handshake not in declared]
     for defect, affected in grouped((_console_defect(tls, handshake), handshake) for handshake in separate).items():
         if not defect:

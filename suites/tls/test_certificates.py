@@ -138,7 +138,7 @@ def _left_out(tls: Tls) -> list[str]:
 
 
 def _trust_anchors(bundle: Sequence[Certificate]) -> set[str]:
-    """Return the fingerprints, without intermediate CAs that another certificate of the bundle has signed."""
+    """Return the fingerprints of a CA bundle's certificates, except intermediates signed by another one in it."""
     keys = {ca.key for ca in bundle}
     return {ca.fingerprint for ca in bundle if ca.subject == ca.issuer or ca.issuer_key not in keys}
 
@@ -202,7 +202,7 @@ def _check_pod_name_verification(plan: Plan, tls: Tls) -> Findings:
 
 
 def _holders(tls: Tls, certificate: Certificate, members: list[PlannedMember]) -> list[PlannedMember]:
-    """Return the pods that a certificate must cover: all, unless some serve it and others serve their own."""
+    """Return the pods whose names a certificate must cover: those serving it if others serve their own, else all."""
     served = {
         (handshake.region, handshake.pod): handshake.chain[0].fingerprint
         for handshake in tls.presented
@@ -216,7 +216,7 @@ def _holders(tls: Tls, certificate: Certificate, members: list[PlannedMember]) -
 def _check_sans(
     plan: Plan, workloads: Workloads, location: str, region: str, certificate: Certificate, dialled: set[str]
 ) -> Findings:
-    """Check that a certificate covers the `dialled` names and one of its Service. Other usual SANs get a remark."""
+    """Check that a certificate covers the `dialled` names and the public Service. Other missing SANs are remarks."""
     database = database_of(plan)
     public, namespace = database.public_service_in(region), database.namespace(region)
     missing = sorted(name for name in dialled if not matches_hostname(certificate, name))
@@ -386,7 +386,7 @@ def _missing_key_usages(entry: SecretEntry, *, is_server: bool, is_client: bool)
 
 
 def _principal_map(workloads: Workloads, region: str) -> dict[str, str] | None:
-    """Return the database principals by certificate principal; None if the start commands are unread or compute it."""
+    """Return a region's `--cert-principal-map` as a dict; None if its pods were not read or it uses variables."""
     starts = (try_parse_start(pod.command) for pod in workloads.pods if pod.region == region)
     pairs = ",".join(value for start in starts if start for value in start.values(PRINCIPAL_MAP))
     if "$" in pairs or any(gap.region == region for gap in workloads.gaps_in("pods")):
@@ -503,7 +503,7 @@ def _is_secret_needed(database: DatabasePlan, tls: Tls, region: str, stem: str) 
 
 
 def _mounts_deleted_root_key(tls: Tls, region: str) -> bool:
-    """Return whether pods have a root client key that no Secret holds. Their successors could not mount it."""
+    """Return whether a region's pods mount a root client key that none of its Secrets holds any more."""
     stored = {entry.private_key for entry in tls.secrets if entry.region == region}
     files = [file for file in tls.files if file.region == region]
     keys = [file.key for file in files if file.path.endswith(f"/client.{ROOT}.key")]
@@ -513,7 +513,7 @@ def _mounts_deleted_root_key(tls: Tls, region: str) -> bool:
 def _secret_defects(
     location: str, entries: Mapping[str, SecretEntry], stem: str, *, needs_ca: bool
 ) -> Iterator[Finding]:
-    """Report a Secret without a matching pair, named `STEM.crt` and `STEM.key` or as in a Secret of type TLS."""
+    """Report a Secret that lacks a certificate, its key or a needed ca.crt, or whose key does not match."""
     of_type_tls = f"{stem}.crt" not in entries and entries.keys() & TLS_PAIR
     certificate, key = TLS_PAIR if of_type_tls else (f"{stem}.crt", f"{stem}.key")
     names = [CA_ENTRY, certificate, key]
@@ -574,7 +574,7 @@ def test_certificate_validity(plan: Plan, tls: Tls) -> Verdict:
 def _invalid_certificates(
     tls: Tls, certificates: Iterable[tuple[str, Certificate]], budget: timedelta
 ) -> list[Finding]:
-    """Report each certificate once, at the first location that has it."""
+    """Return one finding, at its first location, per certificate that is not valid now or expires too soon."""
     renewed = {leaf.fingerprint for entry in tls.secrets if entry.renewed for leaf in entry.certificates[:1]}
     violations: dict[str, Finding] = {}
     for location, certificate in certificates:
@@ -588,7 +588,7 @@ def _invalid_certificates(
 
 
 def _ending_client_access(tls: Tls, budget: timedelta) -> Iterator[Finding]:
-    """Yield advisories for what will keep only some clients out: the run's own certificate, and a replaced CA."""
+    """Yield advisories if the run's own client certificate is invalid, or it or a replaced CA expires soon."""
     expected = f"valid until {tls.at + budget:%Y-%m-%d}"
     for own in tls.client_chain:
         if observed := _date_problem(own, tls.at, _min_validity(own, budget, renewed=False)):

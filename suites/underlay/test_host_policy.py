@@ -64,7 +64,7 @@ def _filters_before_tunnel(snapshot: PolicySnapshot) -> bool:
 
 
 def _check_hosts(plan: Plan, inventory: Inventory, snapshot: PolicySnapshot, unread: set[str]) -> Findings:
-    """Return one finding for each rule and group of node pairs that it denies."""
+    """Check that host endpoint policy allows tunnel packets; report each denying rule with its node pairs."""
     engine = CalicoEngine(snapshot)
     nodes = _node_endpoints(plan, inventory)
     denied: defaultdict[tuple[str, str, str], list[tuple[NodeKey, NodeKey]]] = defaultdict(list)

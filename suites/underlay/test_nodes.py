@@ -124,7 +124,7 @@ def _unanswered_pings(results: Mapping[NodePair, PairResult]) -> list[tuple[Node
 def _ping_gaps(
     results: Mapping[NodePair, PairResult], inventory: Inventory, with_tcp: set[NodePair]
 ) -> Iterator[Finding]:
-    """Yield gaps for inconclusive pings. Where TCP passes, they could show no more than that ping is filtered."""
+    """Yield gaps for missing or inconclusive pings between nodes; where TCP passes, NET-POD-002 can overrule them."""
     others = {pair: result for pair, result in results.items() if pair not in with_tcp}
     yield from _pair_gaps(others, inventory, "a conclusive ping")
     connected = {pair: result for pair, result in results.items() if pair in with_tcp}
@@ -144,7 +144,7 @@ def _failed_pings(
     group: tuple[frozenset[NodeKey], list[NodeKey], ProbeOutcome],
     closed: set[NodePair],
 ) -> Findings:
-    """Describe the failed pings from some nodes to others. TCP fails too between the pairs in `closed`."""
+    """Return findings for a (sources, targets, outcome) group of failed pings. TCP also fails for `closed` pairs."""
     sources, targets, outcome = group
     subject = describe_node_path(sources, targets, inventory)
     cause = "a route, peering or security group blocks traffic between the VPCs, or the node is down"
@@ -282,7 +282,7 @@ def _needs_no_probes_from_pods(plan: Plan, fleet: Fleet) -> Verdict | None:
 def test_pods_reach_the_mesh_control_plane(
     plan: Plan, fleet: Fleet, inventory: Inventory, underlay: Underlay, reachability: ReachabilityMatrix
 ) -> Verdict:
-    """Verify that a pod which reaches the mesh control plane of one other cluster reaches all (NET-UNDR-011).
+    """Verify that a pod that reaches one remote cluster's mesh control plane reaches all of them (NET-UNDR-011).
 
     That one is the control: policy lets the pod use the port and, as the underlay has no route back to a pod, its
     packets leave with the address of its node. Without it, a failure may be hardening that does not affect the node.
@@ -304,7 +304,7 @@ def test_pods_reach_the_mesh_control_plane(
 
 
 def _controlled_pod_probes(underlay: Underlay) -> dict["_Connection", tuple[ProbeOutcome, str]]:
-    """Return the conclusive results of the pods that reach at least one remote mesh control plane."""
+    """Return the conclusive port probe results of the pods that reach at least one remote mesh control plane."""
     probes = [probe for probe in underlay.pod_port_probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
     controlled = {probe.source for probe in probes if probe.outcome in UNFILTERED}
     return {_Connection.of(probe): (probe.outcome, probe.detail) for probe in probes if probe.source in controlled}
@@ -316,7 +316,7 @@ def _blame_dead_paths(
     results: Mapping["_Connection", tuple[ProbeOutcome, str]],
     dead: Collection[NodePair],
 ) -> list[Finding]:
-    """Name lost pod traffic as the cause, if it explains every failed connection."""
+    """Return the violations, with the `dead` pod paths as their cause if those explain every failed connection."""
     if plan.cni is Cni.CILIUM_CLUSTERMESH and _needs_dead_paths(results, dead):
         cause = "a NodePort forwards to a pod on another node, which this node does not reach"
         return [replace(finding, cause=cause, symptom_of="NET-POD-006", effects=()) for finding in violations]
@@ -331,7 +331,7 @@ def _blame_dead_paths(
 
 
 def _needs_dead_paths(results: Mapping["_Connection", PairResult], dead: Collection[NodePair]) -> bool:
-    """Return whether some NodePorts fail, all on nodes cut off from a same-cluster node whose NodePort answers."""
+    """Return whether NodePorts fail, but only on nodes with a `dead` path to an answering node of their cluster."""
     answering = {connection.target for connection, result in results.items() if result and result[0] in UNFILTERED}
     silent = {connection.target for connection in results} - answering
     return bool(silent) and all(
@@ -361,7 +361,7 @@ def _port_results(
     border_nodes: Collection[NodeKey],
     bgp_outcome: Callable[[UnderlayPortProbe], ProbeOutcome],
 ) -> dict[_Connection, PairResult]:
-    """Match each required connection with its probe. Only border nodes need to reach the BGP port."""
+    """Return each required connection's (outcome, detail), or None if unprobed. Only border nodes need BGP."""
     observed = {
         (probe.source.address, probe.target.address, probe.role, probe.port): probe for probe in underlay.port_probes
     }
@@ -670,7 +670,7 @@ def _wrong_sysctls(deviations: list[tuple[NodeKey, tuple[str, str, str]]], inven
 
 
 def _sysctl_deviations(forward: KernelSetting, bridge: KernelSetting | None) -> Iterator[tuple[str, str, str]]:
-    """Yield (sysctl, expected, observed). br_netfilter may be absent: Calico and Cilium use no bridge."""
+    """Yield (sysctl, expected, observed) for IP forwarding or bridge netfilter that is off, now or after a reboot."""
     if forward.value != "1":
         yield IP_FORWARD, "1", forward.value or "absent"
     if forward.persistence_known and forward.persistent != "1":

@@ -164,7 +164,7 @@ def _peering_remarks(plan: Plan, ends: Sequence[PeeringEnd]) -> Iterator[str]:
 def _connection_problems(
     plan: Plan, networks: CloudNetworks, region: RegionPlan, other: RegionPlan, routes: list[CloudRoute]
 ) -> Iterator[PathProblem]:
-    """Examine the peering of two VPCs or, if none is active, the gateways that the routes use instead."""
+    """Yield the problems of two VPCs' peering or, if none is active, of the gateways that the routes use instead."""
     ends = [end for end in networks.peerings if (end.region, end.peer_region) == (region.name, other.name)]
     active = [end for end in ends if end.active]
     for end in active:
@@ -248,7 +248,7 @@ def test_routes_lead_to_remote_vpcs(plan: Plan, node_networks: CloudNetworks) ->
 def _routes_to(
     plan: Plan, networks: CloudNetworks, table: RouteTable, other: RegionPlan
 ) -> Iterator[tuple[IPv4Network, CloudRoute | None]]:
-    """Match a region's subnets, and its natively routed CIDRs outside them, against a route table."""
+    """Yield each part of `other`'s subnets and natively routed CIDRs with its best route in `table`, or None."""
     subnets = cluster_subnets(other, networks)
     routed = [cidr for cidr in natively_routed_cidrs(plan, other) if not overlaps(subnets, cidr)]
     for cidr in collapse_addresses(subnets + routed):

@@ -19,7 +19,7 @@ def objects(plan: Plan, region: RegionPlan) -> list[KubeObject]:
 
 
 async def sync_network_sets(plan: Plan, remote: RegionPlan, *, source: ApiClient, target: ApiClient) -> None:
-    """Until cancelled, copy the addresses of the pods of `remote` from its cluster, `source`, to those sets."""
+    """Until cancelled, copy the pod IPs of `remote` from its cluster, `source`, to the network sets in `target`."""
     pods, sets = Reflector(source, PODS), Reflector(target, GLOBAL_SETS)
     names = {role: network_set["metadata"]["name"] for role, network_set in network_sets(plan, remote).items()}
 

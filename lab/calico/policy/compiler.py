@@ -100,7 +100,7 @@ class PolicyCompiler:
         return chain
 
     def _matches(self, rule: FelixRule, pod: WorkloadEndpoint, *, egress: bool) -> Iterator[PacketMatch]:
-        """Yield the packet matches of a rule, or none if its local entity does not match the pod."""
+        """Yield a rule's packet matches; none if its source (for egress) or destination (ingress) excludes the pod."""
         local, remote = (rule.source, rule.target) if egress else (rule.target, rule.source)
         if not _matches_pod(local, pod):
             return
@@ -139,7 +139,7 @@ class PolicyCompiler:
         )
 
     def _select_nets(self, term: object) -> frozenset[IPv4Network]:
-        """Return the CIDRs that a predicate selects, cached per predicate."""
+        """Return the CIDRs of the endpoints and network sets whose labels satisfy the predicate `term`. Cached."""
         if id(term) not in self._selector_cache:
             assert callable(term)
             self._selector_cache[id(term)] = frozenset(

@@ -98,7 +98,7 @@ _POLICY_FIELDS: Mapping[Resource, Callable[[KubeObject], object]] = {
 
 
 class RemoteEndpointCache:
-    """The objects of remote clusters, by RemoteClusterConfiguration name. Iteration yields their endpoints."""
+    """A cache of remote clusters' objects, by RemoteClusterConfiguration name. Iteration yields their pod endpoints."""
 
     def __init__(self) -> None:
         self._objects: dict[str, dict[Resource, dict[tuple[str, str], KubeObject]]] = {}
@@ -120,7 +120,7 @@ class RemoteEndpointCache:
         self._notify()
 
     def apply_event(self, name: str, resource: Resource, kind: ChangeKind, obj: KubeObject) -> None:
-        """Apply a watch event, unless the cluster was removed: a cancelled watch may still deliver one."""
+        """Apply a watch event to the cache of cluster `name`. Late events of a removed cluster are ignored."""
         if name not in self._objects:
             return
         cached = self._objects[name][resource]

@@ -90,7 +90,7 @@ class PolicyEngine:
         self._waiting: list[asyncio.Future[None]] = []
 
     def has_applied(self, node: str) -> bool:
-        """Return whether the node's table has been applied since the engine started."""
+        """Return whether the node's nftables policy table has been programmed since `run` started."""
         return node in self._applied
 
     async def admit(self, pod: KubeObject, address: IPv4Address) -> None:
@@ -112,7 +112,7 @@ class PolicyEngine:
             await asyncio.wait_for(loaded, POLICY_SETUP_TIMEOUT_S)
 
     async def run(self) -> None:
-        """Run until cancelled. The nodes' network namespaces must exist."""
+        """Keep each node's nftables policy table up to date until cancelled. The network namespaces must exist."""
         self._pods.add_handler(self._on_pod)
         self._remote.on_change(self._changed.set)
         others = (self._namespaces, self._accounts, self._tiers, self._kubernetes, self._felix)

@@ -33,14 +33,14 @@ _ANNOTATIONS: Schema = {"type": "object", "additionalProperties": _STRING}
 
 
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """Return the default tier and the region's policy. With network sets, the policy is that of the add-on."""
+    """Return the default Tier and the region's database policy: the add-on's objects if the lab uses network sets."""
     if topology.policy_peers is PolicyPeers.NETWORK_SETS:
         return [_default_tier(), *addon.objects(topology.plan, region.plan)]
     return [_default_tier(), isolation_policy(topology, region)]
 
 
 def isolation_policy(topology: LabTopology, region: LabRegion) -> KubeObject:
-    """Return the GlobalNetworkPolicy of a region."""
+    """Return the GlobalNetworkPolicy that limits a region's database pods to DNS and the plan's allowed flows."""
     plan = topology.plan.policy or PolicyPlan()
     regions = ", ".join(f'"{peer.name}"' for peer in topology.regions)
     members = f"{plan.region_label} in {{{regions}}} && {_role_selector(plan, DATABASE)}"

@@ -58,7 +58,7 @@ for _option in ("--output -o", "--match-pattern -p", "--kvstore", "--kvstore-opt
 
 @dataclass(frozen=True)
 class CliRequest:
-    """The client's command line and process ID."""
+    """The command line and process ID of a `cilium-dbg` or `cilium-health` invocation."""
 
     argv: tuple[str, ...]
     pid: int
@@ -66,7 +66,7 @@ class CliRequest:
 
 @dataclass(frozen=True)
 class CliReply:
-    """The client's stdout, stderr and exit code."""
+    """The stdout, stderr and exit code for a `cilium-dbg` or `cilium-health` invocation."""
 
     out: str = ""
     err: str = ""
@@ -79,7 +79,7 @@ def error_reply(text: str, code: int = 1) -> CliReply:
 
 
 async def serve(path: Path, handler: Callable[[CliRequest], Awaitable[CliReply]]) -> None:
-    """Serve until cancelled, then remove the socket."""
+    """Answer `cilium-dbg` requests on the Unix socket `path` until cancelled, then remove the socket."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.unlink(missing_ok=True)
 
@@ -132,16 +132,16 @@ class AgentApi(Protocol):
         ...
 
     async def probe(self) -> tuple[NodeHealth, ...]:
-        """Probe all nodes, or none if health checking is disabled."""
+        """Probe every known node with ICMP and HTTP and return the results; none if health checking is disabled."""
         ...
 
     async def state(self, *, maps: bool = False) -> AgentState:
-        """Return a snapshot of the agent's state. With `maps`, include the ipcache and the connections."""
+        """Return a snapshot of the agent's state. With `maps`, include the ipcache and the conntrack entry count."""
         ...
 
 
 async def run_command(request: CliRequest, agent: AgentApi) -> CliReply:
-    """Run a command. Each has one output format, whatever `--output` says."""
+    """Run a `cilium-dbg` or `cilium-health` command against the agent. The `--output` option is ignored."""
     program, *arguments = request.argv
     command, _ = _PARSER.parse_known_intermixed_args(arguments)
     name = " ".join(command.positionals)
@@ -220,7 +220,7 @@ async def _get(client: EtcdClient, key: str, command: Namespace) -> CliReply:
 
 
 async def troubleshoot(agent: AgentApi) -> CliReply:
-    """Open a new connection to each remote kvstore, and report. The exit code is 0 even if connections fail."""
+    """Run `troubleshoot clustermesh`: test a new connection to each remote kvstore. The exit code is always 0."""
     names = [remote.name for remote in (await agent.state()).remotes]
     sections = await asyncio.gather(*(_troubleshoot_cluster(agent, name) for name in names))
     return CliReply(f"Found {len(names)} cluster configurations\n" + "".join(sections))

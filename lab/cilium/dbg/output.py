@@ -139,7 +139,7 @@ def services(state: AgentState) -> str:
 
 
 def health(report: tuple[NodeHealth, ...]) -> str:
-    """Render `cilium-health status -o json` for probes that have just run. A successful one has no `status` field."""
+    """Render `cilium-health status -o json` with the current time. A successful probe has no `status` field."""
     now = f"{datetime.now(UTC):%FT%TZ}"
     minutes, seconds = divmod(60 * math.log1p(2 * len(report)), 60)  # Cilium probes two addresses per node
 

@@ -13,7 +13,7 @@ SOCKET = "/var/run/cilium/cilium.sock"
 
 
 def main() -> int:
-    """Run the command and return its exit code."""
+    """Send the command line to the node's Cilium agent, print its output and return its exit code; 1 if unreachable."""
     program = sys.argv[0].rpartition("/")[2]
     try:
         with socket.socket(socket.AF_UNIX) as sock:

@@ -80,7 +80,7 @@ class PolicyEnforcer:
 
     @property
     def enforced(self) -> dict[IPv4Address, tuple[bool, bool]]:
-        """The (ingress, egress) enforcement flags by pod IP, for pods that have rules."""
+        """Whether policy is enforced on (ingress, egress), by pod IP, for the local pods that have rules."""
         return {pod.address: (pod.ingress is not None, pod.egress is not None) for pod in self._loaded or ()}
 
     async def admit(self, pod: KubeObject, labels: Labels, address: IPv4Address) -> None:

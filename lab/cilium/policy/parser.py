@@ -120,7 +120,7 @@ class _SpecParser:
         return PolicySpec(self._name, subject, tuple(rules), frozenset(isolates), tuple(self._warnings))
 
     def _subject(self, selector: Mapping[str, Any]) -> EndpointSelector:
-        """Parse the endpointSelector. A namespaced policy always applies to its own namespace."""
+        """Parse a policy's endpointSelector, and restrict it to the policy's namespace if it has one."""
         parsed = read_selector(selector)
         return (
             parsed.without_key(NAMESPACE_KEY).with_requirements(has_value(NAMESPACE_KEY, self._namespace))

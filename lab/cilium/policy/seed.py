@@ -31,7 +31,7 @@ _MAX_PORT_NUMBER = 65535
 
 
 def isolation_policy(topology: LabTopology, region: LabRegion) -> KubeObject | None:
-    """Return the policy of a region's cluster, or None if the plan has no policy section."""
+    """Return the policy that isolates a region's database pods, or None if the plan has no policy section."""
     plan = topology.plan
     if plan.policy is None:
         return None
@@ -112,7 +112,7 @@ def _list(items: _Schema, **bounds: int) -> _Schema:
 
 
 def _opaque() -> _Schema:
-    """Return an unvalidated object, for L7 rules and other fields that the lab ignores."""
+    """Return the schema of an object that accepts any field, for L7 rules and other fields that the lab ignores."""
     return {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
 
 

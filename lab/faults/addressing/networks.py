@@ -118,7 +118,7 @@ class CreateNode:
 
 @dataclass(frozen=True)
 class AddServiceCidr:
-    """Extend a cluster's service range, without which the API server refuses a ClusterIP in `cidr`."""
+    """A fault step that adds `cidr` to a cluster's service range, so that the API server accepts ClusterIPs in it."""
 
     region: str
     cidr: str

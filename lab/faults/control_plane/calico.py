@@ -164,7 +164,7 @@ def _bind_admin(region: LabRegion, name: str, subject: Mapping[str, str]) -> Cre
 
 
 def _edit_kubeconfig(region: LabRegion, remote: LabRegion, entry: str, key: str, value: str | None) -> EditSecret:
-    """Set a field of the "user" or "cluster" entry in the kubeconfig for `remote`, or remove it if `value` is None."""
+    """Return a step that sets `key` (None removes it) in the "user" or "cluster" entry of `remote`'s kubeconfig."""
 
     def change(values: SecretData, _admin: LabAdmin) -> SecretData:
         document = json.loads(values["kubeconfig"])

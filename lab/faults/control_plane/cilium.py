@@ -224,7 +224,7 @@ def _dns_service(*, is_global: bool) -> KubeObject:
 
 
 def _replace_certificate(region: LabRegion, secret: str, name: str) -> EditSecret:
-    """Put a certificate for `name` from the untrusted CA in a TLS Secret."""
+    """Return a step that puts a certificate for `name`, signed by an untrusted CA, in a TLS Secret."""
 
     def change(*_: object) -> SecretData:
         return dict(zip(("tls.crt", "tls.key"), untrusted_certificate([name]), strict=True))
@@ -233,7 +233,7 @@ def _replace_certificate(region: LabRegion, secret: str, name: str) -> EditSecre
 
 
 def _serves_anyone(region: LabRegion) -> Confirm:
-    """Confirm that a kvstore responds to a client without a certificate."""
+    """Return a condition that a kvstore responds to a client without a certificate."""
     node = region.nodes[0]
     url = f"https://{node.address}:{region.kvstore_port}/version"
     program = (

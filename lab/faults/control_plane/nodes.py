@@ -12,7 +12,7 @@ from meshproof.model.plan import Cni
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield faults on the last node of the last region, whose control plane the checks stop."""
+    """Yield the CNI faults of the last region: a second plugin, a stuck rollout and control plane outage effects."""
     region = lab.regions[-1]
     node = region.nodes[-1]
     yield Fault(

@@ -13,7 +13,7 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
 
 
 def _clock_ahead() -> Fault:
-    """Shadow `clock_timestamp()` on the primary: the lab shares the host's clock and cannot set it."""
+    """Return a fault that makes `clock_timestamp()` 1 s fast on the primary; the lab cannot set the host's clock."""
     user, schema = "root", "planted"
     offset = "CASE WHEN pg_is_in_recovery() THEN interval '0' ELSE interval '1 second' END"
     return database_fault(
@@ -47,7 +47,7 @@ def _writes_refused() -> Fault:
 
 
 def _rows_queued() -> Fault:
-    """Simulate stale reads with a trigger that discards inserts.
+    """Return a fault that simulates stale reads with a trigger that discards inserts.
 
     Replication lag would have no effect, because the stand-in's primary serves all clients.
     """
@@ -62,7 +62,7 @@ def _rows_queued() -> Fault:
 
 
 def _writes_repeated() -> Fault:
-    """Simulate unsafe retries with a trigger: the workload never retries, and TLS rules out a replaying proxy."""
+    """Return a fault that simulates unsafe retries with a trigger that inserts each row of `ledger` twice."""
     return _insert_trigger_fault(
         "database-writes-repeated",
         "a non-idempotent write is applied twice",
@@ -74,7 +74,7 @@ def _writes_repeated() -> Fault:
 
 
 def _insert_trigger_fault(name: str, summary: str, requirement: str, table: str, timing: str, body: str) -> Fault:
-    """Attach a PL/pgSQL row trigger to a table of the test database, through an event trigger in `template1`."""
+    """Return a fault that attaches a PL/pgSQL row trigger to `table` when the test database creates that table."""
     return database_fault(
         name,
         summary,

@@ -24,7 +24,7 @@ _WRONG_DEVICE = "wrong0"
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults for the lab's CNI."""
+    """Yield the encapsulation faults for the lab's CNI: a tunnel bypass, an open tunnel and (Cilium) a wrong port."""
     first, second, third = lab.regions
     a, b, c = first.nodes[0], second.nodes[0], third.nodes[-1]
     location, calico = node_location(a), lab.cni is Cni.CALICO_BGP
@@ -69,7 +69,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _divert(a: LabNode, b: LabNode, next_hop: str) -> tuple[Step, ...]:
-    """Route traffic from `a` to the pods of `b` by a table of its own, whose rule precedes those of the CNI."""
+    """Return steps that route traffic from `a` to the pods of `b` via `next_hop`, ahead of the CNI's routing rules."""
     return (
         ip_add(node_location(a), "route", f"{b.block} {next_hop} table 99"),
         ip_add(node_location(a), "rule", f"preference 5 to {b.block} lookup 99"),
@@ -77,7 +77,7 @@ def _divert(a: LabNode, b: LabNode, next_hop: str) -> tuple[Step, ...]:
 
 
 def _route_pods_in_vpc(lab: LabTopology, a: LabNode, b: LabNode) -> Iterator[Step]:
-    """Add VPC routes and security group rules for both nodes' blocks, and disable the source/destination check."""
+    """Yield steps that let the VPCs carry unencapsulated traffic between the pods of two nodes."""
     for node, other in ((a, b), (b, a)):
         region = lab.region(node.region)
         router, checked = router_location(region), f"element bridge {TABLE} {CHECKED} {{ {node.alias} }}"

@@ -23,7 +23,7 @@ _IP_ICMP_HEADER_BYTES = 28
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults without CNI-specific steps. The modules `calico` and `cilium` build the others."""
+    """Yield the path MTU faults that need no CNI-specific steps."""
     first, second, third = lab.regions
     calico = lab.cni is Cni.CALICO_BGP
     # IP-in-IP copies DF to the outer header (RFC 2003, section 3.1), so a narrow hop between nodes affects pods too.
@@ -133,7 +133,7 @@ def lower_peering_mtu(a: LabRegion, b: LabRegion) -> tuple[Step, ...]:
 
 
 def pmtu_is_reduced(source: LabRegion, target: LabRegion) -> Confirm:
-    """Confirm with DF pings that the PMTU between two regions is exactly `LOW_MTU`."""
+    """Return a condition, tested with DF pings, that the PMTU between two regions is exactly `LOW_MTU`."""
     node, address, payload = source.nodes[-1], target.nodes[-1].address, LOW_MTU - _IP_ICMP_HEADER_BYTES
     return all_of(
         pings(node, address, "-M", "do", "-s", str(payload)),

@@ -62,7 +62,7 @@ def policy_fault(
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults that do not edit policy objects."""
+    """Yield the network policy faults that leave policy objects intact: missing labels, broken enforcement, SNAT."""
     table, pod_devices = (CALICO_TABLE, "cali") if lab.cni is Cni.CALICO_BGP else (CILIUM_TABLE, "lxc")
     first, second, third = lab.regions
     plan, label = database_of(lab.plan), (lab.plan.policy or PolicyPlan()).region_label

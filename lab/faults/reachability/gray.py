@@ -46,7 +46,7 @@ _CONNTRACK = "/proc/sys/net/netfilter/nf_conntrack_"
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the gray failures: several of each kind, in different places."""
+    """Yield the gray failures, which leave ping working: packet loss, delay, rate limits, conntrack and port faults."""
     for kind in (_loss, _blackouts, _ecmp, _delay, _shaping, _state_tables, _database_ports, _database_routes):
         yield from kind(lab)
     yield from _real_clients(lab)
@@ -235,13 +235,13 @@ def _shaping(lab: LabTopology) -> Iterator[Fault]:
 
 @dataclass(frozen=True)
 class SetConntrack:
-    """Set conntrack sysctls of a network namespace, as (name without the prefix, value)."""
+    """A fault step that sets conntrack sysctls at a location. `values` has (name after "nf_conntrack_", value)."""
 
     location: str
     values: tuple[tuple[str, object], ...]
 
     def apply(self, admin: LabAdmin) -> list[tuple[str, object]]:
-        """Write the values and return the previous ones."""
+        """Set the conntrack sysctls and return their previous (name, value) pairs."""
         saved: list[tuple[str, object]] = [
             (name, admin.run(self.location, ["cat", _CONNTRACK + name]).out.strip()) for name, _ in self.values
         ]
@@ -249,22 +249,22 @@ class SetConntrack:
         return saved
 
     def heal(self, admin: LabAdmin, saved: list[tuple[str, object]]) -> None:
-        """Write the values."""
+        """Set the conntrack sysctls to the (name, value) pairs in `saved`."""
         admin.run(self.location, ["sh", "-ec", "; ".join(f"echo {v} > {_CONNTRACK}{name}" for name, v in saved)])
 
 
 @dataclass(frozen=True)
 class FillConntrack:
-    """Fill 85% of a node's table with marked UDP flows over loopback. Only the host can lower the table's limit."""
+    """A fault step that fills 85% of a node's conntrack table with UDP flows over loopback."""
 
     location: str
 
     def apply(self, admin: LabAdmin) -> None:
-        """Send one datagram for each entry."""
+        """Send UDP datagrams to distinct loopback addresses, enough to fill 85% of the node's conntrack table."""
         admin.run(self.location, python(_FILL_SCRIPT))
 
     def heal(self, admin: LabAdmin, saved: None) -> None:
-        """Delete the marked entries."""
+        """Delete the conntrack entries that `apply` created, identified by their connection mark."""
         admin.run(self.location, python(_FLUSH_SCRIPT))
 
 
@@ -442,11 +442,11 @@ class DropFromDatabasePod:
     match: str
 
     def apply(self, admin: LabAdmin) -> None:
-        """Load the rule."""
+        """Load an nftables rule on the node that drops the matching packets from the region's first database pod."""
         drop_on_node(self.node, f"ip saddr {pod_address(admin, self.node.region)} {self.match}").apply(admin)
 
     def heal(self, admin: LabAdmin, saved: None) -> None:
-        """Delete the rule."""
+        """Delete the injected nftables table, with its drop rule, from the node."""
         drop_on_node(self.node, self.match).heal(admin, saved)
 
 
@@ -459,12 +459,12 @@ class RuleForDatabasePod:
     rule: str
 
     def apply(self, admin: LabAdmin) -> None:
-        """Add the rule, before those of the CNI."""
+        """Add the policy routing rule (`ip rule`) on the node, ahead of the CNI's rules."""
         rule = self.rule.format(pod_address(admin, self.region)).split()
         admin.run(node_location(self.node), ["ip", "rule", "add", "preference", "1", *rule])
 
     def heal(self, admin: LabAdmin, saved: None) -> None:
-        """Delete the rule."""
+        """Delete the policy routing rule that `apply` added on the node."""
         admin.run(node_location(self.node), ["ip", "rule", "del", "preference", "1"])
 
 
@@ -497,7 +497,7 @@ class ShrinkDatabaseVeth:
     node: LabNode
 
     def apply(self, admin: LabAdmin) -> tuple[str, int]:
-        """Set the MTU, and return the device and its previous MTU."""
+        """Lower the MTU of the database pod's host-side veth by 100 bytes; return the device and its previous MTU."""
         location = node_location(self.node)
         device = kernel_routes(admin, location, pod_address(admin, self.node.region))[0]["dev"]
         mtu = json.loads(admin.run(location, ["ip", "-j", "link", "show", device]).out)[0]["mtu"]
@@ -505,7 +505,7 @@ class ShrinkDatabaseVeth:
         return device, mtu
 
     def heal(self, admin: LabAdmin, saved: tuple[str, int]) -> None:
-        """Set the MTU of the device."""
+        """Set the MTU of the database pod's host-side veth from `saved`, which is (device, MTU)."""
         admin.run(node_location(self.node), ["ip", "link", "set", saved[0], "mtu", str(saved[1])])
 
 

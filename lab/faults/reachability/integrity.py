@@ -10,7 +10,7 @@ from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield faults on workers, and on control plane nodes, which take no part in the bulk transfers."""
+    """Yield the faults that corrupt TCP payloads or tamper with TCP handshakes, while connections still succeed."""
     yield from _payloads(lab)
     yield from _handshakes(lab)
 

@@ -309,7 +309,7 @@ def _pools(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _convergence(lab: LabTopology) -> Iterator[Fault]:
-    """Yield faults around the last node of the first region, which the checks drain and restart."""
+    """Yield the route convergence faults, which show when a block is added or a node is drained or restarted."""
     region, remote = lab.regions[0], lab.regions[1].nodes[-1]
     node, blocks = region.nodes[-1], ", ".join(str(node.block) for node in region.nodes)
     only_known = f"if net ~ {region.plan.pod_cidr} && !(net ~ [ {blocks} ]) then reject;"

@@ -218,7 +218,7 @@ def _tunnels(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _convergence(lab: LabTopology) -> Iterator[Fault]:
-    """Yield faults around the last node of the first region, which the checks drain and restart."""
+    """Yield the route convergence faults, which show when a node is drained, a pod deleted or an agent restarted."""
     first, second, third = lab.regions
     node = first.nodes[-1]
     yield Fault(

@@ -12,5 +12,5 @@ from meshproof.model.plan import Cni
 
 
 def missing_steps(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults of a lab with a database; with native routing, only those of its network."""
+    """Yield faults that each omit or mistype one step of the mesh's set-up; with native routing, only network steps."""
     return discover_faults(f"{__name__}.network" if lab.cni is Cni.NATIVE else __name__, lab)

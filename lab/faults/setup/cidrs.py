@@ -12,7 +12,7 @@ from meshproof.model.setup import SetupStep
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield a pool that has addresses of another cluster: of its pods with Calico, and of its nodes with Cilium."""
+    """Yield the fault in which an IP pool overlaps another cluster's pod CIDR (Calico) or node subnet (Cilium)."""
     first, second, third = lab.regions
     if lab.cni is Cni.CALICO_BGP:
         name, region, pool = "overlapping-pools", second, next(first.plan.pod_cidr.subnets(prefixlen_diff=2))

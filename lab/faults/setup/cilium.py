@@ -104,7 +104,7 @@ def _close_kvstore(lab: LabTopology, region: LabRegion) -> Step:
 
 
 def _disconnect(region: LabRegion, remote: LabRegion) -> tuple[Step, ...]:
-    """Remove what the Helm chart renders for an entry of `clustermesh.config.clusters`."""
+    """Return steps that remove `remote` from the Cluster Mesh configuration of `region`: its Secret key and aliases."""
 
     def without_aliases(agents: dict[str, Any]) -> dict[str, Any]:
         aliases = agents["spec"]["template"]["spec"]["hostAliases"]
@@ -120,19 +120,19 @@ def _disconnect(region: LabRegion, remote: LabRegion) -> tuple[Step, ...]:
 
 @dataclass(frozen=True)
 class RollOutAgents:
-    """Change the agents' DaemonSet, and wait until all its pods are replaced and Ready."""
+    """A fault step that changes the Cilium DaemonSet, and waits until all its pods are replaced and Ready."""
 
     change: Step
     region: str
 
     def apply(self, admin: LabAdmin) -> Any:
-        """Apply the change."""
+        """Apply the wrapped step, wait for the Cilium agents' rollout, and return the step's saved state."""
         saved = self.change.apply(admin)
         self._wait(admin)
         return saved
 
     def heal(self, admin: LabAdmin, saved: Any) -> None:
-        """Revert the change."""
+        """Revert the wrapped step, and wait for the Cilium agents' rollout."""
         self.change.heal(admin, saved)
         self._wait(admin)
 
@@ -153,7 +153,7 @@ class UseOwnCa:
     region: LabRegion
 
     def apply(self, admin: LabAdmin) -> list[tuple[Patch, dict[str, Any]]]:
-        """Patch the TLS Secrets, and return each patch with the previous content."""
+        """Put certificates from a new CA in the Cluster Mesh TLS Secrets; return (patch, previous Secret) pairs."""
         cluster = str(self.region.plan.cluster_name)
         with TemporaryDirectory() as folder:
             secrets = mesh_secrets(create_mesh_pki(Path(folder), [cluster]), cluster, {})
@@ -165,6 +165,6 @@ class UseOwnCa:
         return [(patch, patch.apply(admin)) for patch in patches]
 
     def heal(self, admin: LabAdmin, saved: list[tuple[Patch, dict[str, Any]]]) -> None:
-        """Restore the Secrets."""
+        """Restore the cluster's original Cluster Mesh TLS Secrets."""
         for patch, before in saved:
             patch.heal(admin, before)

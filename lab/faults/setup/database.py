@@ -21,13 +21,13 @@ from meshproof.model.setup import SetupStep
 
 @dataclass(frozen=True)
 class RestartPodAfterwards:
-    """Delete a pod once the later steps are reverted. The kubelet would wait for minutes to retry a failed mount."""
+    """A fault step that deletes a pod only on healing, as the kubelet would take minutes to retry a failed mount."""
 
     region: str
     path: str
 
     def apply(self, admin: LabAdmin) -> None:
-        """Do nothing."""
+        """Do nothing: this step acts only in `heal`."""
 
     def heal(self, admin: LabAdmin, saved: None) -> None:
         """Delete the pod."""

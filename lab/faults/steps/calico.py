@@ -55,7 +55,7 @@ def disable_session(node: LabNode, peer: LabNode) -> RunCommand:
 
 
 def restart_sessions(one: LabRegion, other: LabRegion) -> tuple[RunCommand, ...]:
-    """Return steps that restart both ends of the session between two regions, also when they are healed."""
+    """Return steps that restart the BGP session between two regions' route reflectors, on both apply and heal."""
     ends = (one.nodes[0], other.nodes[0]), (other.nodes[0], one.nodes[0])
     restarts = ((node, (*BIRDCL, "restart", session_name(peer))) for node, peer in ends)
     return tuple(run_in_node(node, restart, restart) for node, restart in restarts)
@@ -89,7 +89,7 @@ class AwaitBirdUptime:
 
 
 def bird_shows(node: LabNode, command: str, text: str) -> Confirm:
-    """Confirm that the output of a `show` command contains `text`."""
+    """Return a condition that the output of `birdcl show COMMAND` on a node contains `text`."""
     return prints(node_location(node), in_node(node, *BIRDCL, "show", *command.split()), text)
 
 
@@ -109,7 +109,7 @@ class EditBirdConfig:
     loaded: bool = True
 
     def apply(self, admin: LabAdmin) -> str:
-        """Edit the file and return its previous content. Raises FaultError."""
+        """Edit the node's bird.cfg, reload BIRD if `loaded`, and return the previous content. Raises FaultError."""
         before = admin.run(node_location(self.node), in_node(self.node, "cat", BIRD_CONFIG)).out
         text = before
         for old, new in self.replace:
@@ -122,7 +122,7 @@ class EditBirdConfig:
         return before
 
     def heal(self, admin: LabAdmin, saved: str) -> None:
-        """Restore the file and reconfigure BIRD."""
+        """Restore the node's bird.cfg and reconfigure BIRD."""
         self._write(admin, saved)
         self._load(admin)
 
@@ -136,12 +136,12 @@ class EditBirdConfig:
 
 
 def reject_statement(prefix: object) -> str:
-    """Return the filter statement that rejects a prefix."""
+    """Return the BIRD filter statement that rejects the route to a prefix."""
     return f"if net = {prefix} then reject;"
 
 
 def rejects_after_restart(node: LabNode, prefix: object) -> Confirm:
-    """Confirm that bird.cfg is valid and rejects a prefix that is still in the FIB."""
+    """Return a condition that bird.cfg is valid and rejects a prefix that is still in the FIB."""
 
     def confirm(admin: LabAdmin) -> bool:
         is_valid = admin.run(node_location(node), in_node(node, "bird", "-p", "-c", BIRD_CONFIG), check=False).code == 0
@@ -152,7 +152,7 @@ def rejects_after_restart(node: LabNode, prefix: object) -> Confirm:
 
 
 def session_is_down(node: LabNode, peer: LabNode) -> Confirm:
-    """Confirm that a node has no Established BGP session to a peer."""
+    """Return a condition that a node has no Established BGP session to a peer."""
 
     def confirm(admin: LabAdmin) -> bool:
         rows = birdcl(admin, node, "show", "protocols").splitlines()
@@ -162,7 +162,7 @@ def session_is_down(node: LabNode, peer: LabNode) -> Confirm:
 
 
 def edit_policy(region: LabRegion, **changes: Callable[[Rules], Rules]) -> EditObject:
-    """Return a step that edits the policy's rules. The keywords are `ingress` and `egress`."""
+    """Return a step that edits the rules of the database's Calico policy. The keywords are `ingress` and `egress`."""
 
     def change(policy: dict[str, Any]) -> dict[str, Any]:
         spec = json.loads(json.dumps(policy["spec"]))
@@ -172,7 +172,7 @@ def edit_policy(region: LabRegion, **changes: Callable[[Rules], Rules]) -> EditO
 
 
 def replace_in_selectors(old: str, new: str) -> Callable[[Rules], Rules]:
-    """Return an edit that replaces a substring in every selector."""
+    """Return a function that replaces a substring in the source and destination selectors of Calico policy rules."""
 
     def edit(rules: Rules) -> Rules:
         for entity in _entity_rules(rules):
@@ -189,12 +189,12 @@ def _entity_rules(rules: Rules) -> Iterator[dict[str, Any]]:
 
 
 def append_rules(*extra: dict[str, Any]) -> Callable[[Rules], Rules]:
-    """Return an edit that appends rules."""
+    """Return a function that appends `extra` to a list of Calico policy rules."""
     return lambda rules: [*rules, *extra]
 
 
 def without_dns(protocol: str) -> Callable[[Rules], Rules]:
-    """Return an edit that removes the DNS rule for "TCP" or "UDP"."""
+    """Return a function that removes the DNS rule for "TCP" or "UDP" from a list of Calico policy rules."""
 
     def is_dns_rule(rule: dict[str, Any]) -> bool:
         return bool(rule["protocol"] == protocol and rule["destination"].get("ports") == [53])
@@ -233,7 +233,7 @@ def port_rules(protocol: str, port: int) -> dict[str, Callable[[Rules], Rules]]:
 
 
 def misspell_field(policy: dict[str, Any]) -> dict[str, Any]:
-    """Return a patch that misspells `serviceAccounts`. The API server prunes the unknown field."""
+    """Return a patch that adds a misspelt `serviceAccounts` field to a Calico policy; the API server prunes it."""
     spec = json.loads(json.dumps(policy["spec"]))
     spec["ingress"][0]["source"]["serviceAccount"] = {"names": ["cockroachdb"]}
     applied = {key: policy[key] for key in ("apiVersion", "kind")} | {"metadata": {"name": NAME}, "spec": spec}
@@ -241,7 +241,7 @@ def misspell_field(policy: dict[str, Any]) -> dict[str, Any]:
 
 
 def field_is_pruned(region: LabRegion) -> Confirm:
-    """Confirm that the API server has pruned the field of `misspell_field`."""
+    """Return a condition that the region's database policy lacks the misspelt field that `misspell_field` adds."""
     return lambda admin: "serviceAccount" not in (admin.get(region.name, POLICY) or {})["spec"]["ingress"][0]["source"]
 
 
@@ -269,6 +269,6 @@ class CreateNetworkSet:
         admin.delete(self.region, f"{_SETS}/{_SET}")
 
     def is_stale(self, admin: LabAdmin) -> bool:
-        """Confirm that the pod has a new IP that differs from the one in the set."""
+        """Return whether the first database pod of `remote` now has an IP other than the one in the network set."""
         address, network_set = pod_address(admin, self.remote), admin.get(self.region, f"{_SETS}/{_SET}")
         return bool(address and network_set and network_set["spec"]["nets"] != [f"{address}/32"])

@@ -56,13 +56,13 @@ class WithRestart:
     node: LabNode | None = None
 
     def apply(self, admin: LabAdmin) -> Any:
-        """Apply the step and restart the pods."""
+        """Apply the wrapped step, restart the pods of `app`, and return the step's saved state once they are Ready."""
         saved = self.change.apply(admin)
         self._restart(admin)
         return saved
 
     def heal(self, admin: LabAdmin, saved: Any) -> None:
-        """Revert the step and restart the pods."""
+        """Revert the wrapped step, restart the pods of `app`, and wait until they are Ready."""
         self.change.heal(admin, saved)
         self._restart(admin)
 
@@ -82,7 +82,7 @@ class WithRestart:
         wait_for(restarted, RESTART_TIMEOUT, f"the pods of {self.app} in {self.region} to restart")
 
     def _pods(self, admin: LabAdmin) -> dict[str, tuple[str, bool]]:
-        """Return (name, ready) by pod UID."""
+        """Return (name, whether it is Ready) of each pod that this step restarts, by pod UID."""
         pods = (admin.get(self.region, f"{SYSTEM}/pods?labelSelector=k8s-app={self.app}") or {})["items"]
         return {
             pod["metadata"]["uid"]: (pod["metadata"]["name"], is_ready(pod))
@@ -92,7 +92,7 @@ class WithRestart:
 
 
 def kvstores_run_on(region: LabRegion, nodes: list[str]) -> Confirm:
-    """Confirm that the region's clustermesh-apiserver pods are Ready, and on exactly these nodes."""
+    """Return a condition that the region's clustermesh-apiserver pods are Ready, and on exactly these nodes."""
 
     def confirm(admin: LabAdmin) -> bool:
         pods = (admin.get(region.name, f"{SYSTEM}/pods?labelSelector=k8s-app={KVSTORE}") or {})["items"]
@@ -161,7 +161,7 @@ class SetTunnelMapEntry:
 
 
 def tunnel_map_has(node: LabNode, prefix: object, text: str | None) -> Confirm:
-    """Confirm that the tunnel map entry for a prefix contains `text`, or is absent if `text` is None."""
+    """Return a condition that the tunnel map entry for a prefix contains `text`, or is absent if `text` is None."""
     show = ["ip", "route", "show", "table", str(TUNNEL_TABLE), "exact", str(prefix)]
 
     def confirm(admin: LabAdmin) -> bool:
@@ -180,7 +180,7 @@ def tunnel_route(node: LabNode, target: LabNode) -> str:
 
 
 def edit_policy(region: LabRegion, **changes: RulesEdit) -> EditObject:
-    """Return a step that edits the policy's rules. The keywords are `ingress` and `egress`."""
+    """Return a step that edits the rules of the database's Cilium policy. The keywords are `ingress` and `egress`."""
 
     def change(policy: dict[str, Any]) -> dict[str, Any]:
         spec = deepcopy(policy["spec"])
@@ -192,7 +192,7 @@ def edit_policy(region: LabRegion, **changes: RulesEdit) -> EditObject:
 
 
 def _peer(rules: Rules, index: int) -> dict[str, Any]:
-    """Return the only peer selector of a rule."""
+    """Return the only `fromEndpoints` or `toEndpoints` selector of the Cilium policy rule at `index`."""
     (peer,) = rules[index].get("fromEndpoints") or rules[index]["toEndpoints"]
     selector: dict[str, Any] = peer
     return selector
@@ -204,12 +204,12 @@ def _ports(rules: Rules, index: int) -> list[dict[str, Any]]:
 
 
 def with_port(index: int, port: str) -> RulesEdit:
-    """Return an edit that adds a TCP port to a rule."""
+    """Return an edit that adds a TCP port to the Cilium policy rule at `index`."""
     return lambda rules: _ports(rules, index).append({"port": port, "protocol": "TCP"})
 
 
 def without_port(index: int, port: int) -> RulesEdit:
-    """Return an edit that removes a port from a rule."""
+    """Return an edit that removes a port from the Cilium policy rule at `index`."""
 
     def change(rules: Rules) -> None:
         rules[index]["toPorts"][0]["ports"] = [row for row in _ports(rules, index) if row["port"] != str(port)]
@@ -228,7 +228,7 @@ def with_any_protocol(index: int) -> RulesEdit:
 
 
 def without_rule(index: int) -> RulesEdit:
-    """Return an edit that deletes a rule."""
+    """Return an edit that deletes the Cilium policy rule at `index`."""
 
     def change(rules: Rules) -> None:
         del rules[index]
@@ -280,7 +280,7 @@ def add_scraper_rule(rules: Rules) -> None:
 
 
 def misspell_field(policy: dict[str, Any]) -> dict[str, Any]:
-    """Return the effect of `kubectl apply --validate=false` with a misspelt field: only the annotation retains it."""
+    """Return a patch that misspells `fromEndpoints` in a Cilium policy; only the last-applied annotation keeps it."""
     spec = deepcopy(policy["spec"])
     spec["ingress"][FROM_CLIENTS]["fromEndpoint"] = spec["ingress"][FROM_CLIENTS].pop("fromEndpoints")
     applied = {"apiVersion": "cilium.io/v2", "kind": _KIND, "metadata": {"name": NAME}, "spec": spec}
@@ -288,22 +288,22 @@ def misspell_field(policy: dict[str, Any]) -> dict[str, Any]:
 
 
 def ruleset_has(region: LabRegion, text: str, *, present: bool = True) -> Confirm:
-    """Confirm that `text` occurs, or does not occur, in the policy rules of a region's nodes."""
+    """Return a condition that `text` occurs, or does not occur, in the policy rules of a region's nodes."""
     return table_has(region, TABLE, text, present=present)
 
 
 def ruleset_lacks(region: LabRegion, text: str) -> Confirm:
-    """Confirm that a region's nodes enforce policy and that no rule contains `text`."""
+    """Return a condition that a region's nodes enforce policy and that no rule contains `text`."""
     return all_of(ruleset_has(region, "chain ingress-"), ruleset_has(region, text, present=False))
 
 
 def policy_lacks(region: LabRegion, section: str = "", text: str = "") -> Confirm:
-    """Confirm that the database's policy has no rule in a section, or in any, that contains `text`."""
+    """Return a condition that no nftables rule of the database's policy in `section` ("" for all) contains `text`."""
     return rules_lack(region, TABLE, f"ccnp/{NAME}/{section}", text)
 
 
 def ruleset_is_empty(region: LabRegion) -> Confirm:
-    """Confirm that a region's nodes have no policy rules."""
+    """Return a condition that a region's nodes have no policy rules."""
     return ruleset_has(region, "chain ", present=False)
 
 
@@ -313,7 +313,7 @@ def rule_comment(section: str, index: int) -> str:
 
 
 def rule_has(region: LabRegion, section: str, index: int, text: str, *, present: bool = True) -> Confirm:
-    """Confirm that a policy rule is programmed and that its nftables rules contain, or lack, `text`."""
+    """Return a condition that a policy rule is programmed and that its nftables rules contain, or lack, `text`."""
     mark = rule_comment(section, index)
 
     def confirm(admin: LabAdmin) -> bool:
@@ -324,7 +324,7 @@ def rule_has(region: LabRegion, section: str, index: int, text: str, *, present:
 
 
 def peer_is_unknown(region: LabRegion, remote: LabRegion) -> Confirm:
-    """Confirm that a region's policy rules lack the IP of the remote region's first database pod."""
+    """Return a condition that a region's policy rules lack the IP of the remote region's first database pod."""
 
     def confirm(admin: LabAdmin) -> bool:
         address = pod_address(admin, remote.name)
@@ -335,7 +335,7 @@ def peer_is_unknown(region: LabRegion, remote: LabRegion) -> Confirm:
 
 
 def deny_port(region: LabRegion, selector: dict[str, Any], denied: LabRegion, port: int, **sections: Any) -> Create:
-    """Return a step that denies a TCP port of the selected pods in `region` to all pods of the region `denied`."""
+    """Return a step that denies ingress from all pods of `denied` to a TCP port of the selected pods in `region`."""
     peer = {
         "matchExpressions": [
             {"key": NAMESPACE_KEY, "operator": "Exists"},

@@ -95,17 +95,17 @@ def drop_in_vpc(region: LabRegion, *matches: str) -> NftFilter:
 
 
 def with_rule(rule: SecurityRule) -> ChainEdit:
-    """Return an edit that inserts a rule at the top of the chain."""
+    """Return an edit that inserts a security group rule at the top of an nftables chain listing."""
     return lambda text: re.sub(r"(\tchain .*\{\n)", rf"\g<1>\t\t{rule_text(rule)}\n", text, count=1)
 
 
 def without_rule(name: str) -> ChainEdit:
-    """Return an edit that deletes the named rules, regardless of priority."""
+    """Return an edit that deletes the rules called `name`, of any priority, from an nftables chain listing."""
     return lambda text: "".join(line for line in text.splitlines(keepends=True) if not is_rule(line, name))
 
 
 def with_sources(name: str, sources: str) -> ChainEdit:
-    """Return an edit that sets the sources of a rule, in nftables syntax; "" matches any source."""
+    """Return an edit that sets the sources of the security group rule `name`, in nftables syntax; "" matches any."""
     match = f"ip saddr {sources} " if sources else ""
 
     def change(text: str) -> str:

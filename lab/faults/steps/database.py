@@ -71,7 +71,7 @@ _MAX_FILE_BYTES = 1_000_000
 
 @dataclass(frozen=True)
 class WriteMemberFile:
-    """Write a file in a member's container through SQL, then reload the configuration.
+    """A fault step that writes a file in a database pod through SQL, then reloads PostgreSQL's configuration.
 
     Attributes:
         path: absolute, or relative to the data directory.
@@ -83,7 +83,7 @@ class WriteMemberFile:
     change: Callable[[LabAdmin, str | None], str]
 
     def apply(self, admin: LabAdmin) -> str | None:
-        """Write the file and return its previous content."""
+        """Write the file at `path` in the database pod, and return its previous content; None if it was absent."""
         # Before PostgreSQL 16, `missing_ok` requires an offset and a length.
         query = f"SELECT pg_read_file('{self.path}', 0, {_MAX_FILE_BYTES}, true)"
         rows = parse_rows(run_sql(admin, self.region, query))
@@ -92,7 +92,7 @@ class WriteMemberFile:
         return before
 
     def heal(self, admin: LabAdmin, saved: str | None) -> None:
-        """Restore or remove the file."""
+        """Restore the previous content of the file in the database pod, or remove the file if it was absent."""
         if saved is None:
             run_sql(admin, self.region, _copy_to_program(f"rm -f {self.path}"), RELOAD)
         else:
@@ -110,13 +110,13 @@ def prepend_hba_rules(region: str, *rules: str) -> WriteMemberFile:
 
 
 def has_hba_rule(region: str, kind: str, method: str) -> Confirm:
-    """Confirm that pg_hba.conf has a rule of this connection type ("hostssl") and method ("trust")."""
+    """Return a condition that pg_hba.conf has a rule of this connection type ("hostssl") and method ("trust")."""
     query = f"SELECT count(*) FROM pg_hba_file_rules WHERE type = '{kind}' AND auth_method = '{method}'"  # noqa: S608
     return lambda admin: parse_rows(run_sql(admin, region, query, check=False)) not in ([], [[0]])
 
 
 def succeeds_in_container(region: str, command: str) -> Confirm:
-    """Confirm that a shell command exits with 0 in a member's container."""
+    """Return a condition that a shell command exits with 0 in the database container of a region."""
     return lambda admin: run_sql(admin, region, _copy_to_program(command), check=False).code == 0
 
 
@@ -126,7 +126,7 @@ def _copy_to_program(command: str) -> str:
 
 
 def serve_plaintext_console(plan: DatabasePlan, region: LabRegion, clients: Iterable[LabRegion]) -> tuple[Step, ...]:
-    """Return steps that serve plain HTTP on a member's console port to some regions, like a TLS-terminating proxy."""
+    """Return steps that serve plain HTTP on the console port of a region's database pod, to the pods of `clients`."""
     location, sources = pod_location(plan, region.name), ", ".join(str(client.plan.pod_cidr) for client in clients)
     rule = f"ip saddr {{ {sources} }} tcp dport {plan.console_port} redirect to :{_PLAIN_PORT}"
     redirect = NftFilter(location, chain("prerouting", rule, kind="nat", priority=-100))
@@ -199,7 +199,7 @@ class PatchPatroniConfig:
         return {name: before.get(name) for name in self.settings}
 
     def heal(self, admin: LabAdmin, saved: dict[str, Any]) -> None:
-        """Restore the previous values."""
+        """Restore the previous values of Patroni's dynamic configuration."""
         self._request(admin, "PATCH", saved)
 
     def _is_active(self, admin: LabAdmin) -> bool:
@@ -227,7 +227,7 @@ class ReconfigureMember:
     wipe_data: bool = False
 
     def apply(self, admin: LabAdmin) -> dict[str, Any]:
-        """Edit the ConfigMap, recreate the pod, and return the previous ConfigMap. Raises FaultError."""
+        """Edit Patroni's ConfigMap, recreate the database pod, and return the old ConfigMap. Raises FaultError."""
         before = admin.get(self.region, self._path(admin))
         if before is None:
             raise FaultError(f"{self.region}: the database has no ConfigMap")
@@ -239,7 +239,7 @@ class ReconfigureMember:
         return before
 
     def heal(self, admin: LabAdmin, saved: dict[str, Any]) -> None:
-        """Restore the ConfigMap and recreate the pod."""
+        """Restore Patroni's ConfigMap and recreate the database pod."""
         admin.replace(self.region, self._path(admin), saved)
         self._restart(admin)
 
@@ -301,7 +301,7 @@ class FilterStandby:
     matches: tuple[str, ...]
 
     def apply(self, admin: LabAdmin) -> str:
-        """Load the filter and return its location. Raises FaultError."""
+        """Drop the matching cross-region packets in a standby region's pod; return its location. Raises FaultError."""
         standbys = standby_regions(admin)
         region = next((region.name for region in reversed(admin.plan.regions) if region.name in standbys), None)
         if region is None:
@@ -313,7 +313,7 @@ class FilterStandby:
         return location
 
     def heal(self, admin: LabAdmin, saved: str) -> None:
-        """Remove the filter."""
+        """Delete the injected nftables table from the pod at the location `saved`."""
         NftFilter(saved, "").heal(admin, None)
 
 
@@ -331,11 +331,11 @@ class SuspendMember:
     region: str
 
     def apply(self, admin: LabAdmin) -> None:
-        """Send SIGSTOP."""
+        """Suspend the region's Patroni and PostgreSQL processes with SIGSTOP."""
         self._signal(admin, "SIGSTOP")
 
     def heal(self, admin: LabAdmin, saved: None) -> None:
-        """Send SIGCONT."""
+        """Resume the region's Patroni and PostgreSQL processes with SIGCONT."""
         self._signal(admin, "SIGCONT")
 
     def _signal(self, admin: LabAdmin, name: str) -> None:
@@ -359,12 +359,12 @@ for folder in pathlib.Path("/proc").iterdir():
 
 @dataclass(frozen=True)
 class BlockClientFailover:
-    """Drop new SQL connections from the primary's region to other regions, except the member's own."""
+    """A fault step that drops new SQL connections from clients in the primary's region to other regions."""
 
     lab: LabTopology
 
     def apply(self, admin: LabAdmin) -> tuple[NftFilter, ...]:
-        """Load a filter on every node of the primary's region and return the filters."""
+        """Drop clients' new cross-region SQL connections on the primary region's nodes; return the filter steps."""
         region = self.lab.region(primary_region(admin))
         remote_cidrs = ", ".join(str(other.pod_cidr) for other in admin.plan.others(region.name))
         clients = f"ip saddr {region.plan.pod_cidr} ip saddr != {pod_address(admin, region.name)}"
@@ -375,13 +375,13 @@ class BlockClientFailover:
         return filters
 
     def heal(self, admin: LabAdmin, saved: tuple[NftFilter, ...]) -> None:
-        """Remove the filters."""
+        """Delete the nftables filters that `apply` loaded on the nodes of the primary's region."""
         for step in saved:
             step.heal(admin, None)
 
 
 def kill_on_peer_loss(plan: DatabasePlan, region: str, other: str) -> RunProcess:
-    """Return a step that kills a member when the member in `other` has been unreachable for 2 s.
+    """Return a step that kills the database in `region` once the one in `other` has been unreachable for 2 s.
 
     A single failed connection is ignored, because a busy host can cause it.
     """

@@ -57,12 +57,12 @@ def run_sql(
 
 
 def parse_rows(result: CommandOutput) -> list[list[Any]]:
-    """Parse the rows from `run_sql`; return none if it failed."""
+    """Return the result rows in the output of `run_sql`, or [] if the command failed."""
     return [json.loads(line) for line in result.out.splitlines()] if result.code == 0 else []
 
 
 def query_returns(query: str, value: object, region: str = "") -> Confirm:
-    """Confirm that a query returns a single value on a region's member, by default on the primary."""
+    """Return a condition that a query's only result is `value` in a region's database, by default the primary."""
     return lambda admin: parse_rows(run_sql(admin, region or primary_region(admin), query)) == [[value]]
 
 
@@ -120,7 +120,7 @@ def standby_regions(admin: LabAdmin) -> Sequence[str]:
 
 
 def has_failed_over(lost: str) -> Confirm:
-    """Confirm that neither the primary nor its synchronous standby is in a lost region. That takes Patroni's TTL."""
+    """Return a condition that Patroni has a leader and a sync standby, and no member in `lost`; true on CockroachDB."""
 
     def confirm(admin: LabAdmin) -> bool:
         if database_of(admin.plan).engine == COCKROACHDB:

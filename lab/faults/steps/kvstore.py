@@ -43,7 +43,7 @@ class PutKvstoreKey:
 
 
 def remove_key(region: LabRegion, key: str) -> Reaction:
-    """Return the reaction that deletes a key, and later restores its current value."""
+    """Return a `Reaction`: commands that delete a key from a region's kvstore, and that restore its value."""
 
     def commands(admin: LabAdmin) -> tuple[Sequence[str], Sequence[str]]:
         value = _run(admin, region, "get", key)
@@ -53,12 +53,12 @@ def remove_key(region: LabRegion, key: str) -> Reaction:
 
 
 def restore_deleted(region: LabRegion, kind: str) -> RunProcess:
-    """Return a step that restores the "addresses" of deleted pods, or the "backends" removed from Services."""
+    """Return a step that keeps writing deleted pod IPs ("addresses") or Service "backends" back to a kvstore."""
     return RunProcess(node_location(region.nodes[0]), lambda admin: _command(admin, region, kind))
 
 
 def is_restoring(region: LabRegion) -> Confirm:
-    """Confirm that `restore_deleted` will see every further change."""
+    """Return a condition that the process started by `restore_deleted` is watching the region's kvstore."""
     return lambda admin: bool(_run(admin, region, "get", _RUNNING))
 
 

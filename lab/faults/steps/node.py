@@ -25,12 +25,12 @@ def node_location(node: LabNode) -> str:
 
 
 def in_node(node: LabNode, *argv: str) -> tuple[str, ...]:
-    """Return a command that runs with a node's programs, files and processes."""
+    """Return the command line that runs `argv` inside a node's file system, network and PID namespaces."""
     return tuple(command_at(node.netns, argv))
 
 
 def run_in_node(node: LabNode, inject: Sequence[str], revert: Sequence[str]) -> RunCommand:
-    """Return a step that runs a node's own programs."""
+    """Return a step that runs the command `inject` inside a node, and the command `revert` on healing."""
     return RunCommand(node_location(node), in_node(node, *inject), in_node(node, *revert))
 
 
@@ -64,7 +64,7 @@ class DeviceDown:
 
 @dataclass(frozen=True)
 class RegisterAgain:
-    """Replace a Node by a copy, whose `creationTimestamp` is now. Its pods stay."""
+    """A fault step that deletes and recreates a Node object, so that it looks newly registered. Its pods stay."""
 
     node: LabNode
 
@@ -75,11 +75,11 @@ class RegisterAgain:
         admin.create(self.node.region, "/api/v1/nodes", before | {"metadata": metadata})
 
     def heal(self, admin: LabAdmin, saved: None) -> None:
-        """Do nothing: the Node gets old by itself."""
+        """Do nothing: the recreated Node needs no repair."""
 
 
 def node_is_not_ready(node: LabNode) -> Confirm:
-    """Confirm that Kubernetes has noticed the loss of a kubelet, which takes about 50 s."""
+    """Return a condition that the Node is not Ready. Kubernetes takes about 50 s to notice a lost kubelet."""
     return lambda admin: not is_ready(admin.get(node.region, f"/api/v1/nodes/{node.name}") or {})
 
 
@@ -108,35 +108,35 @@ def kernel_routes(admin: LabAdmin, location: str, prefix: str | None = None) -> 
 
 
 def route_is_absent(node: LabNode, prefix: object) -> Confirm:
-    """Confirm that a node's FIB has no unicast route for a prefix."""
+    """Return a condition that a node's FIB has no unicast route for a prefix."""
     return lambda admin: all(
         route.get("type", "unicast") != "unicast" for route in kernel_routes(admin, node_location(node), str(prefix))
     )
 
 
 def route_exists(node: LabNode, prefix: object) -> Confirm:
-    """Confirm that a node's FIB has a route of any type for a prefix."""
+    """Return a condition that a node's FIB has a route of any type for a prefix."""
     return lambda admin: bool(kernel_routes(admin, node_location(node), str(prefix)))
 
 
 def command_succeeds(location: str, argv: Sequence[str], *, succeeds: bool = True) -> Confirm:
-    """Confirm that a command exits, or does not exit, with 0."""
+    """Return a condition that a command exits, or does not exit, with 0."""
     return lambda admin: (admin.run(location, argv, check=False).code == 0) is succeeds
 
 
 def prints(location: str, argv: Sequence[str], text: str) -> Confirm:
-    """Confirm that the output of a command contains `text`."""
+    """Return a condition that the output of a command contains `text`."""
     return lambda admin: text in admin.run(location, argv, check=False).out
 
 
 def pings(node: LabNode, address: object, *options: str, succeeds: bool = True) -> Confirm:
-    """Confirm that a node gets, or does not get, an echo reply within a second."""
+    """Return a condition that a node gets, or does not get, an echo reply within a second."""
     argv = ("ping", "-c", "1", "-W", "1", *options, str(address))
     return command_succeeds(node_location(node), argv, succeeds=succeeds)
 
 
 def cannot_connect(node: LabNode, address: IPv4Address, port: int) -> Confirm:
-    """Confirm that a node cannot open a TCP connection within a second."""
+    """Return a condition that a node cannot open a TCP connection within a second."""
     argv = ("timeout", "1", "bash", "-c", f": < /dev/tcp/{address}/{port}")
     return command_succeeds(node_location(node), argv, succeeds=False)
 
@@ -182,7 +182,7 @@ class FillEndpointMap:
     node: LabNode
 
     def apply(self, admin: LabAdmin) -> None:
-        """Load a filter whose set holds the existing pod IPs and one free entry."""
+        """Load an nftables filter that forwards traffic only to the node's existing pods and one further pod IP."""
         pods = (admin.get(self.node.region, f"/api/v1/pods?fieldSelector=spec.nodeName={self.node.name}") or {})[
             "items"
         ]
@@ -195,7 +195,7 @@ class FillEndpointMap:
         ).apply(admin)
 
     def heal(self, admin: LabAdmin, saved: None) -> None:
-        """Remove the filter."""
+        """Delete the injected nftables table from the node, which makes new pods reachable again."""
         self._filter("").heal(admin, None)
 
     def _filter(self, body: str) -> NftFilter:
@@ -271,7 +271,7 @@ Reaction = Callable[[LabAdmin], tuple[Sequence[str], Sequence[str]]]
 def while_down(
     node: LabNode, servers: Sequence[LabNode], port: int, reaction: Reaction, hold_down: timedelta = timedelta(0)
 ) -> RunProcess:
-    """Return a step that simulates a health script on `node`, which reacts while all `servers` refuse a TCP port.
+    """Return a step that runs a script on `node`, which applies `reaction` while all `servers` refuse a TCP port.
 
     A timeout does not count as a failure. The reaction lasts for `hold_down` after a server has recovered.
     """
@@ -282,14 +282,14 @@ def while_down(
 
 
 def stop_forwarding(_admin: LabAdmin) -> tuple[Sequence[str], Sequence[str]]:
-    """The `Reaction` that drops all forwarded packets."""
+    """Return two commands (a `Reaction`): one that drops all forwarded packets on a node, and one that undoes it."""
     table = " ".join(PLANTED_TABLE)
     add = f"add table {table}; add chain {table} forward {{ type filter hook forward priority -10; policy drop; }}"
     return ("nft", add), ("nft", f"delete table {table}")
 
 
 def while_cordoned(node: LabNode, region: LabRegion, reaction: Reaction) -> RunProcess:
-    """Return a step that simulates automation that takes a node out of service on cordon, before it is drained."""
+    """Return a step that runs a script on `node`, which applies `reaction` for as long as the node is cordoned."""
     unschedulable = r'--output=jsonpath={.spec.unschedulable}{"\n"}'
     watch = in_node(region.nodes[0], "kubectl", "get", "node", node.name, "--watch", unschedulable)
     return RunProcess(node_location(node), lambda admin: python(_WHILE_CORDONED, json.dumps([watch, *reaction(admin)])))
@@ -305,7 +305,7 @@ CORDON_TIMEOUT = timedelta(seconds=20)
 
 
 def when_cordoned(node: LabNode, effect: Confirm) -> Confirm:
-    """Cordon and uncordon a node to confirm that `effect` holds only while it is cordoned."""
+    """Return a condition that cordons and uncordons a node, and raises FaultError unless `effect` comes and goes."""
 
     def cordon(admin: LabAdmin, *, unschedulable: bool | None) -> None:
         admin.patch(node.region, node_path(node), {"spec": {"unschedulable": unschedulable}})

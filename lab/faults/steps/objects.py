@@ -21,7 +21,7 @@ CNI_AGENTS = {
 
 
 def field_equals(region: str, path: str, keys: Sequence[str], value: object) -> Confirm:
-    """Confirm that the field at the key path `keys` equals `value`. A missing field equals None."""
+    """Return a condition that the field at the key path `keys` equals `value`. A missing field equals None."""
 
     def confirm(admin: LabAdmin) -> bool:
         current: Any = admin.get(region, path)
@@ -33,7 +33,7 @@ def field_equals(region: str, path: str, keys: Sequence[str], value: object) -> 
 
 
 def all_of(*confirms: Confirm) -> Confirm:
-    """Confirm that all conditions hold."""
+    """Return a condition that all conditions hold."""
     return lambda admin: all(confirm(admin) for confirm in confirms)
 
 
@@ -108,13 +108,13 @@ class SyncVolumes:
     change: Step
 
     def apply(self, admin: LabAdmin) -> Any:
-        """Apply the change."""
+        """Apply the wrapped step, annotate the pods so that their volumes refresh, and return the step's state."""
         saved = self.change.apply(admin)
         self._annotate(admin, "applied")
         return saved
 
     def heal(self, admin: LabAdmin, saved: Any) -> None:
-        """Revert the change."""
+        """Revert the wrapped step, and remove the pods' annotation so that their volumes refresh."""
         self.change.heal(admin, saved)
         self._annotate(admin, None)
 
@@ -183,7 +183,7 @@ class FillCpu:
     node: LabNode
 
     def apply(self, admin: LabAdmin) -> None:
-        """Create the pod."""
+        """Create a pause pod that requests all of the node's free CPU except `FREE_MILLICORES`."""
         region = self.node.region
         pods = (admin.get(region, f"/api/v1/pods?fieldSelector=spec.nodeName={self.node.name}") or {})["items"]
         requests = (
@@ -196,11 +196,11 @@ class FillCpu:
         admin.create(region, PODS, pod)
 
     def heal(self, admin: LabAdmin, saved: None) -> None:
-        """Delete the pod."""
+        """Delete the pause pod that reserves the node's CPU."""
         admin.delete(self.node.region, f"{PODS}/{self.node.name}")
 
     def is_active(self, admin: LabAdmin) -> bool:
-        """Confirm that the kubelet has admitted the pod."""
+        """Return whether the pause pod that reserves the node's CPU is Running."""
         return field_equals(self.node.region, f"{PODS}/{self.node.name}", ("status", "phase"), "Running")(admin)
 
 

@@ -20,17 +20,17 @@ def node_ruleset(admin: LabAdmin, node: LabNode, table: str) -> str:
 
 
 def region_ruleset(admin: LabAdmin, region: LabRegion, table: str) -> str:
-    """Return the listings from all nodes of a region, because a check may have moved a pod to another node."""
+    """Return the concatenated listings of an nftables table ("FAMILY NAME") from all nodes of a region."""
     return "".join(node_ruleset(admin, node, table) for node in region.nodes)
 
 
 def table_has(region: LabRegion, table: str, text: str, *, present: bool = True) -> Confirm:
-    """Confirm that `text` occurs, or does not occur, in an nftables table of a region's nodes."""
+    """Return a condition that `text` occurs, or does not occur, in an nftables table of a region's nodes."""
     return lambda admin: (text in region_ruleset(admin, region, table)) is present
 
 
 def rules_lack(region: LabRegion, table: str, comment: str, text: str = "") -> Confirm:
-    """Confirm that no rule has a comment that starts with `comment` or, with `text`, that no such rule contains it.
+    """Return a condition that no nftables rule in a region has both the comment prefix `comment` and `text`.
 
     In a lab that is in use, the table also has the rules of other policies.
     """
@@ -43,7 +43,7 @@ def rules_lack(region: LabRegion, table: str, comment: str, text: str = "") -> C
 
 
 def is_not_ready(path: str, region: LabRegion) -> Confirm:
-    """Confirm that a pod exists and is not Ready."""
+    """Return a condition that a pod exists and is not Ready."""
 
     def confirm(admin: LabAdmin) -> bool:
         status = (admin.get(region.name, path) or {}).get("status") or {}
@@ -66,12 +66,12 @@ class TamperWithTable:
     program: str
 
     def apply(self, admin: LabAdmin) -> tuple[str, str]:
-        """Start the script and return its PID and the table's previous listing."""
+        """Start `program` on the node, and return its PID and the nftables table's previous listing."""
         rules = node_ruleset(admin, self.node, self.table)
         return start_process(admin, node_location(self.node), python(self.program, *self.table.split())), rules
 
     def heal(self, admin: LabAdmin, saved: tuple[str, str]) -> None:
-        """Stop the script and restore the table, which the agent does not resync."""
+        """Stop `program` and restore the nftables table, which the CNI agent does not resync."""
         pid, rules = saved
         stop_process(admin, pid)
         script = f"table {self.table}\ndelete table {self.table}\n{rules}"
@@ -109,7 +109,7 @@ PLANTED_RULE = "inserted by a script"
 
 
 def insert_rule_script(chain: str, rule: str) -> str:
-    """Return a script that keeps a rule at the top of a chain of the table."""
+    """Return a Python script for `TamperWithTable` that keeps an nftables rule at the top of a chain."""
     return f"""
 import subprocess, sys
 table = sys.argv[1:]
@@ -143,7 +143,7 @@ class OnDatabasePod:
     step: Callable[[PodInterface], Step]
 
     def apply(self, admin: LabAdmin) -> tuple[Step, Any]:
-        """Apply the step, and return it with its state."""
+        """Build the step for the database pod's node, veth and IP, apply it, and return it with its saved state."""
         pod = admin.get(self.region.name, pod_path(database_of(admin.plan), self.region.name)) or {}
         node = next(node for node in self.region.nodes if node.name == pod["spec"]["nodeName"])
         location, address = node_location(node), pod["status"]["podIP"]
@@ -153,5 +153,5 @@ class OnDatabasePod:
         return step, step.apply(admin)
 
     def heal(self, admin: LabAdmin, saved: tuple[Step, Any]) -> None:
-        """Revert the step."""
+        """Revert the step that `apply` built for the database pod."""
         saved[0].heal(admin, saved[1])

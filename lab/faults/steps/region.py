@@ -29,11 +29,11 @@ class PowerOff:
     region: LabRegion
 
     def apply(self, admin: LabAdmin) -> None:
-        """Kill all processes of the nodes."""
+        """Drop all traffic to and from the region, then kill all processes of its nodes."""
         cut_off(self.region).apply(admin)
         admin.run(f"{self.region.name}/vpc", ["sh", "-euc", power_off(self.region.nodes)])
 
     def heal(self, admin: LabAdmin, saved: None) -> None:
-        """Boot the nodes, without waiting for them."""
+        """Boot the region's nodes and reconnect the region, without waiting for the nodes to come up."""
         admin.run(f"{self.region.name}/vpc", ["sh", "-euc", power_on(self.region.nodes)])
         cut_off(self.region).heal(admin, saved)

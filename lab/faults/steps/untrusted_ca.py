@@ -19,7 +19,7 @@ def untrusted_certificate(names: Sequence[str]) -> tuple[bytes, bytes]:
 
 @cache
 def untrusted_ca_pem() -> bytes:
-    """Return the CA certificate in PEM format."""
+    """Return the certificate of a CA that no lab component trusts, in PEM format."""
     return _sign("Untrusted CA", _ca_key(), x509.BasicConstraints(ca=True, path_length=None))
 
 

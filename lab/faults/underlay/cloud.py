@@ -36,7 +36,7 @@ _PUBLIC_HOP = "203.0.113.7"
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults that apply to the lab's cloud provider."""
+    """Yield the route table and peering faults that apply to the lab's cloud provider."""
     first, second, third = lab.regions
     yield Fault(
         name="no-default-route",
@@ -120,7 +120,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _route_like(region: LabRegion, destination: object, existing: object) -> RunCommand:
-    """Add a VPC route with the next hop of an existing one."""
+    """Return a step that adds a VPC route to `destination` with the same next hop as the route to `existing`."""
     add = f"ip route add {destination} $(ip -4 route show exact {existing} | cut -d' ' -f2-)"
     return RunCommand(router_location(region), ("sh", "-ec", add), ("ip", "route", "del", str(destination)))
 

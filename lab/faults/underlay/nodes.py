@@ -101,7 +101,7 @@ def _between(source: LabNode, target: LabNode) -> str:
 
 
 def _offset_probe_clock(node: LabNode) -> RunCommand:
-    """Give the node a probe image whose Python offsets the clock: the lab shares the host's and cannot set it."""
+    """Return a step that gives the node a probe image whose Python reports the time 30 s ahead."""
     layer = images.program_layer({"usr/local/bin/python3": _CLOCK_OFFSET_WRAPPER.encode()})
     archive = b64encode(images.archive({images.PYTHON: {}}, [layer])).decode()
     load = "ctr --namespace=k8s.io images import"

@@ -17,7 +17,7 @@ from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults that apply to the lab's cloud provider."""
+    """Yield the security group faults that apply to the lab's cloud provider."""
     first, second, third = lab.regions
     etcd = SecurityRule("etcd-debug", True, TCP, (ANY_SOURCE,), ports=(2379, 2379), priority=360)
     yield _fault(
@@ -70,7 +70,7 @@ _REQUIRED_TRAFFIC = (
 
 
 def _narrowed_rules(lab: LabTopology) -> dict[str, EditRouterChain]:
-    """Return the step that blocks each kind of `_REQUIRED_TRAFFIC` on AWS."""
+    """Return the steps that block required traffic on AWS by narrowing or deleting an allow rule, by traffic name."""
     first, second, third = lab.regions
     edits = {
         "ping": (third, without_rule("ping")),
@@ -83,7 +83,7 @@ def _narrowed_rules(lab: LabTopology) -> dict[str, EditRouterChain]:
 
 
 def _deny_rules(lab: LabTopology) -> dict[str, EditRouterChain]:
-    """Return the step that blocks each kind of `_REQUIRED_TRAFFIC` on Azure."""
+    """Return the steps that block required traffic on Azure by adding a deny rule, by traffic name."""
     first, second, third = lab.regions
     vnets = tuple(region.plan.network for region in lab.regions if region.plan.network)
     workers = tuple(IPv4Network(node.address) for node in first.nodes[1:])

@@ -29,7 +29,7 @@ EXEC_LOG = "execs.log"
 
 
 class Kubelet:
-    """The nodes of one region. `api` is a session with the administrator's token."""
+    """A simulated kubelet and kube-proxy for all nodes of one region. `api` has the administrator's token."""
 
     def __init__(self, region: Region, api: aiohttp.ClientSession) -> None:
         self._region, self._api = region, api
@@ -46,7 +46,7 @@ class Kubelet:
         await web.TCPSite(runner, "0.0.0.0", self._region.kubelet_port, ssl_context=tls).start()
 
     async def run(self) -> None:
-        """Follow the pods and Services of runs, forever."""
+        """Watch the pods and Services that meshproof runs create, and set up their networking; never returns."""
         await asyncio.gather(self._follow("pods", self._on_pod), self._follow("services", self._on_service))
 
     async def _follow(self, kind: str, handle: Callable[[str, KubeObject], Awaitable[None]]) -> None:

@@ -64,7 +64,7 @@ def device_of(address: str) -> str:
 
 
 def set_up_router() -> None:
-    """Route the packets between regions through the relay, which returns them to the main table."""
+    """Set up this network namespace as the mesh's router, which sends inter-region packets to the delay relay."""
     for name, value in _SYSCTLS.items():
         Path("/proc/sys/net", name).write_text(str(value))
     _run(["nft", "--file", "-"], _RULES)
@@ -80,7 +80,7 @@ def set_up_router() -> None:
 
 
 def add_pod(address: str) -> None:
-    """Create the namespace of a pod address, unless an earlier pod has left it."""
+    """Create a pod's network namespace, with a veth to the router and routes, unless the namespace exists."""
     if namespace_of(address).exists():
         return
     device, enter = device_of(address), ("nsenter", f"--net={namespace_of(address)}")
@@ -120,7 +120,7 @@ def _run(argv: Sequence[str], stdin: str) -> None:
 
 
 def relay() -> None:
-    """Return each packet of the TUN device after half a round trip, forever. Many kernels lack netem.
+    """Delay each packet of the TUN device by half a round trip and write it back, forever. Many kernels lack netem.
 
     All regions share this process and the host's cores with hundreds of agents. At their priority it falls behind, and
     its device drops packets that no network would. Segmentation offload saves it most packets of a transfer.

@@ -36,7 +36,7 @@ class Region:
 
     @property
     def distant_api_port(self) -> int:
-        """The port of the relay that delays its traffic."""
+        """The port of the relay that forwards to the API server with an added delay."""
         return 6000 + self.number
 
     @property
@@ -50,11 +50,11 @@ class Region:
         return self.service_address(10)
 
     def service_address(self, index: int) -> str:
-        """Return an address of the Service CIDR, which is a /16."""
+        """Return the address with this index in the region's Service CIDR, which is a /16."""
         return f"172.{20 + self.number}.{index // 250}.{index % 250}"
 
     def node_name(self, node: int) -> str:
-        """Return a name of the length that clouds give."""
+        """Return the AWS-style name of a node, by its number from 0."""
         return f"ip-{self.node_address(node).replace('.', '-')}.{self.name}.compute.internal"
 
     def node_address(self, node: int) -> str:
@@ -62,7 +62,7 @@ class Region:
         return f"10.{self.number}.{node // 250}.{node % 250 + 4}"
 
     def pod_address(self, node: int, host: int) -> str:
-        """Return an address of a node's /24."""
+        """Return the address that ends in `host` in the pod CIDR (a /24) of the node with this number."""
         return f"10.{60 + 4 * self.number + node // 256}.{node % 256}.{host}"
 
 
@@ -70,7 +70,7 @@ REGIONS = (Region(1, "north"), Region(2, "south"), Region(3, "west"))
 
 
 def cluster_objects(region: Region, nodes: int) -> Iterator[KubeObject]:
-    """Yield the nodes, kube-proxy, CoreDNS, and as many applications as nodes."""
+    """Yield a cluster's API objects: nodes, namespaces, kube-proxy, CoreDNS, and as many applications as nodes."""
     yield from (_node(region, node) for node in range(nodes))
     for name in ("kube-system", region.name, *(f"team-{team}" for team in range(min(nodes, TEAMS)))):
         yield _object("Namespace", "", name, status={"phase": "Active"})

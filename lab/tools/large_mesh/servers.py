@@ -44,7 +44,7 @@ _TOKEN = secrets.token_hex()
 
 
 async def serve(nodes: int) -> None:
-    """Start everything. Raises RuntimeError if a server exits before it is ready."""
+    """Start the mesh with `nodes` per region, and serve forever. Raises RuntimeError if a server fails to start."""
     _write_credentials()
     network.set_up_router()
     _start("relay", sys.executable, "-m", network.__name__)
@@ -122,7 +122,7 @@ async def _wait_for(api: aiohttp.ClientSession, url: str, server: subprocess.Pop
 
 
 async def _store(region: Region, objects: Iterable[KubeObject]) -> None:
-    """Write to etcd, because the API server would need minutes for 10,000 pods."""
+    """Write a region's objects directly to etcd, because the API server would need minutes for 10,000 pods."""
     puts = ({"requestPut": _etcd_entry(region, manifest)} for manifest in objects)
     while batch := list(islice(puts, _PUTS_PER_TRANSACTION)):
         async with aiohttp.request("POST", f"{_ETCD}/v3/kv/txn", json={"success": batch}, raise_for_status=True):
@@ -157,7 +157,7 @@ def _start_api_server(region: Region) -> subprocess.Popen[bytes]:
 
 
 def _start_cluster_services(region: Region, nodes: int) -> None:
-    """Start the controllers and CoreDNS. Probe pods get their namespaces now, as nodes would create them at once."""
+    """Start a region's controller manager and CoreDNS, and create its probe pods' network namespaces in advance."""
     kubeconfig = f"{region.name}.kubeconfig"
     _start(
         f"controllers-{region.name}",

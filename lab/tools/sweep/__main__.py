@@ -40,7 +40,7 @@ STATES = ("healthy", "broken")
 
 
 def record(name: str, folders: dict[str, Path], options: argparse.Namespace) -> None:
-    """Record a running lab in each of these states, and heal it. Raises FaultError if it does not reach one."""
+    """Record a lab's API responses in each state of `folders` ("healthy", "broken"). Raises FaultError."""
     topology = LabAccess(find_lab(name)).topology
     known = {fault.name: fault for fault in supported_faults(topology)}
     faults = [known[fault_name] for fault_name in options.fault or FAULTS if fault_name in known]
@@ -124,7 +124,7 @@ def _options() -> argparse.Namespace:
 
 
 def main() -> int:
-    """Record, sweep, report."""
+    """Record the labs, fail each recorded request in turn, write sweep.json, and return the exit code."""
     options = _options()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that labs and recordings are removed
     with tempfile.TemporaryDirectory(prefix="meshproof-sweep-") as scratch:

@@ -21,7 +21,7 @@ REPEAT = "error-on-repeat"
 
 
 def _truncate(keep: Callable[[Any], Any], exit_code: int | None = None) -> Failure:
-    """Deliver part of the body or of standard output; the status stays unless `exit_code` is given."""
+    """Return a failure mode that cuts a response's body or stdout with `keep`, and sets `exit_code` if given."""
 
     def truncate(response: Any) -> Any:
         if isinstance(response, ExecResult):
@@ -36,7 +36,7 @@ def _half(data: Any) -> Any:
 
 
 def _operations_fail(response: Any) -> Any:
-    """Return the agent's response for operations that raise OSError, such as EMFILE."""
+    """Return the agent's response with each operation's result replaced by an error, as after an OSError."""
     if isinstance(response, Exception) or response.exit_code:
         return response
     result = read_result("", response)
@@ -53,7 +53,7 @@ def _command_fails(name: str, response: Any) -> Any:
 
 
 def _stream_breaks(stream: Any) -> Any:
-    """Reset the stream after ten frames."""
+    """Return the exec stream, patched to raise ExecFailed after ten frames."""
     receive, remaining = stream.receive, iter(range(10))
 
     def limited(deadline: float) -> Any:

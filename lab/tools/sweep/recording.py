@@ -30,7 +30,7 @@ TEARDOWN = re.compile(r'^DELETE |"op": "stop"')
 
 @dataclass
 class SweepRecording:
-    """One run of the suites.
+    """The checks, facts and API responses of one run of the suites, for replays with injected failures.
 
     Attributes:
         checks: the applicable checks.
@@ -48,7 +48,7 @@ class SweepRecording:
     live: dict[str, dict[InjectionPoint, Any]] = field(default_factory=dict)
 
     def observe(self, family: str, clusters: Clusters, transport: SweepTransport) -> Any:
-        """Run the real observer; returns the facts, or the exception that makes their checks inconclusive."""
+        """Run a fact family's observer through `transport`; return its facts, or the exception that it raised."""
         with transport.installed():
             try:
                 return observe(family, clusters, self.probe_set)
@@ -56,7 +56,7 @@ class SweepRecording:
                 return error
 
     def record(self, family: str, clusters: Clusters) -> Any:
-        """Observe a family, and also record the requests that are only made after another has failed."""
+        """Observe a fact family and return its facts; record its requests, and those made only after one fails."""
         first = SweepTransport({}, self.run_id, "all")
         facts = self.observe(family, clusters, first)
         if isinstance(facts, Exception):
@@ -80,20 +80,20 @@ _RECORDING = pytest.StashKey[SweepRecording]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the options."""
+    """Add the pytest options --responses and --family."""
     parser.addoption("--responses", type=Path, metavar="DIR", help="where to write the recording; it holds keys")
     parser.addoption("--family", action="append", help="keep responses for this family only, and facts for the others")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Gather each family on first use, one at a time, because the transport intercepts the whole process."""
+    """Turn off the prefetching of facts: the transport intercepts the whole process, so observers must not overlap."""
     no_prefetch = patch("meshproof.fixtures.environment.needed_families", return_value=frozenset())
     no_prefetch.start()
     config.add_cleanup(no_prefetch.stop)
 
 
 def pytest_collection_modifyitems(items: list[Any]) -> None:
-    """Leave out the checks that make requests of their own."""
+    """Deselect the checks that are disruptive or need a live environment: they make requests of their own."""
     items[:] = [item for item in items if not needs_live_environment(item) and not is_disruptive(item)]
 
 
@@ -104,7 +104,7 @@ def pytest_runtest_call(item: Any) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, object]:
-    """Record every family that a check reads."""
+    """Record the facts and API responses of each fact family that a check reads, and write them to --responses."""
     config, folder = session.config, session.config.option.responses
     run, fleet, source = config.stash[RUN], current_fleet(config), live_source(config)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -30,7 +30,7 @@ class ReplayedVerdict(NamedTuple):
 
 @dataclass
 class SweepResult:
-    """The sweep of one family in one recording.
+    """The result of failing each request of one fact family in one recording.
 
     Attributes:
         requests: distinct requests.
@@ -46,7 +46,7 @@ class SweepResult:
 
 
 def evaluate(check: Check, plan: Plan, families: Mapping[str, Any]) -> ReplayedVerdict:
-    """Call a check without pytest. A family that is absent or an exception makes it inconclusive."""
+    """Call a check without pytest, and return its verdict: inconclusive if its facts are absent or an exception."""
 
     def lookup(name: str) -> object:
         value = {**families, "plan": plan, "evidence": Mock()}.get(name, LookupError(name))
@@ -64,7 +64,7 @@ def evaluate(check: Check, plan: Plan, families: Mapping[str, Any]) -> ReplayedV
 
 
 def is_flip(before: ReplayedVerdict, after: ReplayedVerdict, failure: str) -> bool:
-    """A failed request may only make a verdict inconclusive; a missing permission may also make it not tested.
+    """Return whether an injected failure changed a verdict other than to inconclusive, or not tested if "forbidden".
 
     Staying met over fewer objects counts as a flip: a violation among the others would have been hidden.
     """

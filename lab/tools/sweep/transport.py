@@ -71,7 +71,7 @@ Responses: TypeAlias = dict[Request, dict[Position, Any]]
 
 @dataclass
 class SweepTransport:
-    """Serves the requests of one run of an observer.
+    """An interceptor that records, replays or fails the API and exec requests of one run of an observer.
 
     Attributes:
         responses: recorded responses; live responses are added.
@@ -206,7 +206,7 @@ def _position() -> Position:
 
 
 def _bypass_caches(patch: pytest.MonkeyPatch) -> None:
-    """Make every list a request that can fail, as it is after a watch has broken or for the first observer of a run."""
+    """Disable the caches of API lists and groups, so that each read is a request that can be failed."""
     patch.setattr(cni_api, "_known_groups", {})
     patch.setattr(Cluster, "items", lambda cluster, path, **query: cluster.list_pages(path, **query).items)
 

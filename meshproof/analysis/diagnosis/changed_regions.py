@@ -36,7 +36,7 @@ class AddedRegions:
 
 @dataclass(frozen=True)
 class RemovedRegion:
-    """A declared region that does not respond, and that the others no longer expect. `evidence` is a clause."""
+    """A declared region that does not respond, and that the others no longer expect. `evidence` says why."""
 
     region: str
     evidence: str
@@ -65,7 +65,7 @@ class MeshExtent:
         return None
 
     def removed(self) -> Iterator[RemovedRegion]:
-        """Yield the removed regions. One that is merely lost is still a peer of the others, and a member."""
+        """Yield the unreachable regions that the database or the other clusters' configuration no longer includes."""
         for cluster in self.unreachable:
             if cluster.answering or cluster.during_run or self._may_have_members(cluster.region):
                 continue
@@ -82,12 +82,12 @@ class MeshExtent:
         return {region.name for region in self.plan.regions} - {cluster.region for cluster in self.unreachable}
 
     def _in_every_cluster(self, values: Iterable[tuple[str, T]]) -> set[T]:
-        """Return the values that all reachable clusters have, given (region, value). One cluster shows nothing."""
+        """Return the values that every reachable cluster has, given (region, value). At least two must have them."""
         holders = grouped((value, region) for region, value in values)
         return {value for value, regions in holders.items() if 1 < len(set(regions)) >= len(self._reachable)}
 
     def _unplanned_members(self) -> str:
-        """Count the live members by unplanned region. Without a surplus, they are planned ones with a wrong name."""
+        """Describe the live database members in unplanned regions; "" unless more members are live than planned."""
         live = [node for node in self.database.nodes if node.live] if self.database else []
         if len(live) <= count_planned_nodes(self.plan):
             return ""
@@ -124,7 +124,7 @@ class MeshExtent:
         return frozenset(cidr for cidr in self._in_every_cluster(accepted) if not overlaps(planned, cidr))
 
     def _may_have_members(self, region: str) -> bool:
-        """A dead member has no region once it has left gossip, and a locality may have another name for it."""
+        """Return whether the database may have a member in a region. One in no other planned region counts too."""
         if self.database is None:
             return False
         if not self.database.nodes or any(gap.region != region for gap in self.database.gaps_in("nodes", "liveness")):
@@ -133,7 +133,7 @@ class MeshExtent:
         return any(region_of_node(self.plan, node) not in others for node in self.database.nodes)
 
     def _may_be_forwarded(self, region: str) -> bool:
-        """A peer that has a DNS name looks like a missing one, so the region's zone must have been given up too."""
+        """Return whether a cluster still forwards the region's DNS zone; True if no DNS facts were gathered."""
         return self.dns is None or any(owner.name == region for _, owner, _ in planned_forwards(self.plan, self.dns))
 
     def _is_unpeered(self, region: RegionPlan) -> bool:

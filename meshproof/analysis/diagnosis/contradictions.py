@@ -59,7 +59,7 @@ class Contradiction:
 
 @dataclass(frozen=True)
 class MeshFacts:
-    """The facts to compare. A family that was not gathered is empty and is ignored."""
+    """The control plane and data path facts to compare. A family that was not gathered is empty and is ignored."""
 
     inventory: Inventory
     addressing: Addressing
@@ -215,7 +215,7 @@ def _add_bgp_state(local: RegionPlan, remote_region: RegionPlan, observed: MeshF
 
 
 def _add_kvstore_state(local: RegionPlan, remote_region: RegionPlan, observed: MeshFacts, state: _ControlState) -> None:
-    """Add to `state` whether the agents reach a remote kvstore. Other connections to it do not imply forwarding."""
+    """Record in `state` that all, or none, of the local agents are connected to the remote region's kvstore."""
     links = [
         remote.connected and remote.ready
         for remote in observed.federation.remotes

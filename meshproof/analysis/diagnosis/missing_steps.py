@@ -46,7 +46,7 @@ _PINGS, _PORTS = "NET-UNDR-006", "NET-UNDR-011"
 
 @dataclass(frozen=True)
 class InferredStep:
-    """A step that is likely missing between some pairs of regions, and the requirements that measure its absence."""
+    """A set-up step that is likely missing between some region pairs, and the requirements that fail without it."""
 
     step: SetupStep
     pairs: frozenset[Pair]
@@ -56,7 +56,7 @@ class InferredStep:
 
 
 def with_inferred_step(requirement: str, located: LocatedFinding, steps: Iterable[InferredStep]) -> LocatedFinding:
-    """Return the finding with the first missing step that explains it, unless an object already shows its cause."""
+    """Return the finding with the first of `steps` that explains it as its cause, unless its cause is known."""
     finding, location = located.finding, located.location
     if finding.setting or finding.state or isinstance(finding.advice, Fix):
         return located
@@ -73,7 +73,7 @@ def with_inferred_step(requirement: str, located: LocatedFinding, steps: Iterabl
 
 @dataclass(frozen=True)
 class RegionTraffic:
-    """What a run sent between regions. A family that was not gathered is empty, and is no evidence."""
+    """The results of a run's probes and BGP sessions between regions, from which missing set-up steps are inferred."""
 
     plan: Plan
     inventory: Inventory
@@ -84,7 +84,7 @@ class RegionTraffic:
     peerings: Sequence[BgpPeering] = ()
 
     def infer_steps(self) -> list[InferredStep]:
-        """Return the steps that are likely missing, earliest first."""
+        """Return the likely missing set-up steps (VPC peerings, routes, firewall rules), in the order of the set-up."""
         steps = [self._peerings(), self._bgp_firewall()]
         if self.plan.cni is Cni.CILIUM_CLUSTERMESH:
             steps.append(self._mesh_firewall())
@@ -130,7 +130,7 @@ class RegionTraffic:
         return InferredStep(SetupStep.MESH_FIREWALL, _pairs(closed), (_PORTS,), cause, check)
 
     def _tunnel_firewall(self) -> InferredStep:
-        """Infer where a firewall drops the tunnel. Replies use it too, so one missing rule cuts both directions."""
+        """Infer the region pairs whose tunnel a firewall drops: their nodes connect, but their pods do not."""
         pairs = frozenset(filter(self._may_be_lost_in_the_network, self._cut & self._connected))
         within = sorted(region for region in self._without_local_traffic if any(region in pair for pair in pairs))
         traffic = tunnel_traffic(self.plan)
@@ -140,7 +140,7 @@ class RegionTraffic:
         return InferredStep(SetupStep.TUNNEL_FIREWALL, pairs, (_PODS, _LOCAL_PODS), cause, check)
 
     def _pod_routes(self) -> InferredStep:
-        """Infer where pod routes are missing. Unlike a stateful firewall, one missing route also loses replies."""
+        """Infer the region pairs that lack VPC routes for pods: pod traffic fails in both directions."""
         pairs = frozenset(filter(self._may_be_lost_in_the_network, self._cut))
         rules = check_rules(self.plan, ALL_TRAFFIC, self._directions(pairs), cidrs="pod_cidrs")
         cause = "no pod of these regions reaches the other: a peering or a route is missing, or both firewalls drop it"

@@ -18,7 +18,7 @@ from meshproof.model.subjects import Location, Place, Traffic
 
 @dataclass(frozen=True)
 class End:
-    """Some nodes of a region. Without `nodes`, it can be any of them."""
+    """One end of a network path: some nodes of a region. Without `nodes`, it can be any of them."""
 
     region: str
     nodes: frozenset[str] = frozenset()
@@ -44,7 +44,7 @@ class Pods(Enum):
 
 @dataclass(frozen=True)
 class Extent:
-    """What a finding concerns. An empty attribute is unknown, and overlaps anything.
+    """The nodes or path, and the traffic, that a finding concerns. An empty attribute overlaps anything.
 
     Attributes:
         ends: one for nodes or a region, and two for a path.
@@ -117,7 +117,7 @@ def merge_extents(extents: Iterable[Extent]) -> frozenset[Extent]:
 
 @dataclass(frozen=True)
 class Topology:
-    """What root cause analysis knows about the clusters.
+    """The roles of nodes and the locations and addresses of pods, as root cause analysis needs them.
 
     Attributes:
         leaves: the nodes that are not route reflectors.
@@ -168,7 +168,7 @@ class Topology:
         )
 
     def single_nodes(self, location: Location) -> frozenset[Place]:
-        """Return the nodes that are alone at one end of a location, themselves or with their pods."""
+        """Return the node at each end of a finding's location, for the ends that are confined to one node."""
         ends = (self._ends(places) for places in (location.places, location.targets))
         single = (regions[0] for regions in ends if len(regions) == 1 and len(regions[0].nodes) == 1)
         return frozenset(Place(end.region, node) for end in single for node in end.nodes)
@@ -178,7 +178,7 @@ class Topology:
         return bool(location.targets) and all((pod.region, pod.pod) in self.unready_pods for pod in location.targets)
 
     def extents(self, location: Location, *, data_path: bool) -> Iterator[Extent]:
-        """Yield what a finding concerns, for each of its regions or pairs of regions.
+        """Yield the nodes or path and the traffic of a finding's location, once for each region or pair of regions.
 
         If `data_path` is false, a route reflector and the target of a path are widened to their whole region, because
         other nodes depend on them.

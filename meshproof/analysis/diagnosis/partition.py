@@ -57,7 +57,7 @@ def find_partitions(matrix: ReachabilityMatrix, *, nodes: bool = False) -> Parti
 
 @cached_on_facts
 def find_dead_paths(matrix: ReachabilityMatrix) -> NodePaths:
-    """Return the paths on which every probe of every protocol was lost."""
+    """Return the (source, target) nodes between whose pods every probe of every protocol was dropped or prohibited."""
     healthy = _healthy_endpoints(matrix)
     nodes = [(endpoint.region, endpoint.node) for endpoint in matrix.endpoints]
     scopes = (ProbeScope.BETWEEN_CLUSTERS, ProbeScope.INSIDE_CLUSTER)

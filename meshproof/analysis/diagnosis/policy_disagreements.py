@@ -36,7 +36,7 @@ def find_disagreements(plan: Plan, policies: Policies, enforcement: Enforcement)
 
 
 def _is_comparable(flow: ObservedFlow) -> bool:
-    """Leave out the probes that test policy propagation, and those to an unhealthy target."""
+    """Return whether a probe can be compared with its prediction: it tests no propagation, and its target works."""
     return flow.trial.mode not in PROPAGATION_MODES and flow.target.healthy
 
 
@@ -47,7 +47,7 @@ def _is_conclusive(flow: ObservedFlow, paths: WorkingPaths) -> bool:
 
 
 def _may_be_closed_port(flow: ObservedFlow) -> bool:
-    """A closed UDP or SCTP port may answer only with an ICMP error, and Linux limits the rate of those."""
+    """Return whether a UDP or SCTP probe had no listener, so that its silence may be a rate-limited ICMP error."""
     is_served = flow.has_listener or flow.target.kind is PeerKind.DNS
     return flow.trial.protocol in ("UDP", "SCTP") and not is_served
 

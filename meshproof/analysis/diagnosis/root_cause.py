@@ -47,7 +47,7 @@ _LAYER_INDEX = {layer: height for height, layer in enumerate(Layer)}
 
 @dataclass(frozen=True)
 class LocatedFinding:
-    """A finding with the location of its subject, which is stored as text."""
+    """A finding with the regions, nodes and traffic that its subject names, in structured form."""
 
     finding: Finding
     location: Location
@@ -122,7 +122,7 @@ class Violation:
 
     @property
     def shown_layer(self) -> Layer | None:
-        """The layer for which there is evidence: from its findings, its requirement or all its traces."""
+        """The faulty layer, as the findings, the requirement or all packet traces show it; None without evidence."""
         if self.layer:
             return self.layer
         if not self.requirement.end_to_end:
@@ -214,7 +214,7 @@ def find_causes(effect: Violation, violated: Sequence[Violation]) -> tuple[str, 
 
 
 def describe_links(violated: Sequence[Violation]) -> Iterator[str]:
-    """Yield a sentence for each link that holds, and for each pair of root causes that are taken for one fault."""
+    """Yield a sentence for each violation that explains another, and for each pair of root causes that may be one."""
     causes = {effect: _causes(effect, violated) for effect in violated}
     for effect, reasons in causes.items():
         for cause, reason in reasons.items():
@@ -228,7 +228,7 @@ def describe_links(violated: Sequence[Violation]) -> Iterator[str]:
 def divide_findings(
     violated: Mapping[Requirement, Sequence[LocatedFinding]], topology: Topology, losses: Sequence[TracedLoss] = ()
 ) -> list[Violation]:
-    """Return a violation for each group of a requirement's findings that can have a cause of its own."""
+    """Group each requirement's findings into violations, so that findings with different causes are separate."""
     groups: list[list[Violation]] = []
     for requirement, findings in violated.items():
         parts = (part for located in findings for part in _parts(requirement, located, topology, losses))
@@ -244,7 +244,7 @@ def divide_findings(
 
 
 def _with_isolated_node(paths: Violation, violated: Sequence[Violation], topology: Topology) -> Violation:
-    """Set `isolated` on the failed paths of a node that neither its own cluster nor another one reaches."""
+    """Return `paths` with `isolated` set, if all end at one node that neither its own cluster nor another reaches."""
     for other in violated:
         for remote, local in ((paths, other), (other, paths)):
             is_local = local.requirement.per_path and all(extent.is_local_path for extent in local.extents)
@@ -264,7 +264,7 @@ def _follows_from_network(pod: Violation, violated: Sequence[Violation]) -> bool
 
 
 def _is_independent(fault: Violation, pod: Violation) -> bool:
-    """Return whether a fault would have been found even if a running pod were Ready."""
+    """Return whether the violation `fault` would also occur if the unready pod of the violation `pod` were Ready."""
     if not _link(pod, fault).holds:
         return True
     if fault.is_down:
@@ -358,7 +358,7 @@ def _split_by_cause(parts: list[Violation], candidates: Sequence[Violation]) -> 
 
 
 def _split_by_hop(parts: list[Violation]) -> list[list[Violation]]:
-    """Separate the parts whose traces show different faults.
+    """Group partial violations by the fault that their packet traces show.
 
     Nothing is separated unless every part was traced. A fault of a whole cluster loses packets at many hops, and a
     sample of its paths would look like several faults.
@@ -373,7 +373,7 @@ def _split_by_hop(parts: list[Violation]) -> list[list[Violation]]:
 
 
 def _add_to_faults(traced: Violation, faults: list[list[Violation]]) -> list[list[Violation]]:
-    """Return `faults` with `traced` added. All the faults that have a loss like its own are merged with it."""
+    """Add a violation to groups of violations, merging all groups whose packet loss may be the same as its own."""
     separate: list[list[Violation]] = []
     merged: list[Violation] = []
     for fault in faults:
@@ -437,7 +437,7 @@ def _have_different_settings(one: Violation, other: Violation) -> bool:
 
 
 def _is_beyond_objects(named: Violation, other: Violation) -> bool:
-    """Return whether `other` has a path with no end in the clusters of the objects that are the settings of `named`."""
+    """Return whether `other` has a path outside all clusters with an object that the findings of `named` blame."""
     regions = {located.finding.setting.region for located in named.findings if located.finding.setting}
     if not regions or named.setting:
         return False
@@ -453,7 +453,7 @@ def _are_related(a: Requirement, b: Requirement) -> bool:
 
 
 def _causes(effect: Violation, violated: Sequence[Violation]) -> dict[Violation, str]:
-    """Return the violations that explain `effect`, with the reasons. It is inconclusive if not among `violated`."""
+    """Return the violations that explain `effect`, with reasons. An `effect` not in `violated` is inconclusive."""
     if effect not in violated:
         obstacles = [other for other in violated if _prevents_verdict(other, effect)]
         return dict.fromkeys(obstacles, "it prevents the measurement")
@@ -551,7 +551,7 @@ def _may_miss_updates(effect: Violation) -> bool:
 
 
 def _shared_node(remote: Violation, other: Violation) -> Place | None:
-    """Return the node that all findings of two violations share, if `remote` is of paths between clusters.
+    """Return the one node that all findings of both violations share, if `remote` is of cross-cluster paths.
 
     Such paths are the cause, because they single out the node even in a cluster of two.
     """
@@ -562,7 +562,7 @@ def _shared_node(remote: Violation, other: Violation) -> Place | None:
 
 
 def _supplies_values(cause: Violation, step: Violation) -> bool:
-    """Return whether `cause` is in the address plan and `step` is not. A wrong plan makes objects look wrong."""
+    """Return whether `cause` violates an addressing requirement and `step` does not, so that `step` may follow."""
     return cause.requirement.layer is Layer.ADDRESSING and step.requirement.layer is not Layer.ADDRESSING
 
 
@@ -623,7 +623,7 @@ def _fails_although_allowed(effect: Violation) -> bool:
 
 
 def _hides_new_pods(cause: Violation, effect: Violation) -> bool:
-    """Return whether `cause` keeps policy from learning of new pods. The probes between other pods can still pass."""
+    """Return whether `cause` keeps the policy engine from learning of new pods, and `effect` tests such pods."""
     requirement = effect.requirement
     measures_policy = requirement.layer is Layer.POLICY and bool(requirement.symptom_of)
     if cause.is_down:
@@ -670,7 +670,7 @@ def _may_affect(cause: Violation, effect: Violation) -> bool:
 
 
 def _overlaps(cause: Violation, effect: Violation) -> bool:
-    """Return whether the path and the traffic of a finding of `effect` pass through one of `cause`."""
+    """Return whether a finding of `effect` may share its path and its traffic with a finding of `cause`."""
     if cause.is_down and effect.layer_index == _LAYER_INDEX[Layer.SQL] and effect.state is None:
         return True  # the members of all regions form one database
     if not _may_share_hop(cause, effect):

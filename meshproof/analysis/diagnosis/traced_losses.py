@@ -17,7 +17,7 @@ _SERVER_PORT = {("destination port", False), ("source port", True)}
 
 @dataclass(frozen=True)
 class TracedLoss:
-    """Where a flow is lost, and the violated requirements in whose facts it failed.
+    """The hop at which a traced flow loses its packets, and the violated requirements whose probes sent that flow.
 
     Attributes:
         all_traffic: the other protocols are lost too. No connection between the two pods then works, from either end.
@@ -43,7 +43,7 @@ class TracedLoss:
         return requirement.end_to_end and names_both_nodes and names_port
 
     def is_on(self, extent: Extent) -> bool:
-        """Return whether a finding concerns the flow: its traffic, and its path or one of its nodes."""
+        """Return whether a finding's extent covers the lost flow: its traffic, and its path or one of its nodes."""
         traffic = () if self.all_traffic else (Traffic(self.flow.protocol.name, self.flow.port),)
         if not extent.shares_traffic(Extent(traffic=traffic)):
             return False
@@ -53,7 +53,7 @@ class TracedLoss:
         return bool(extent.ends) and all(any(map(end.overlaps, self._ends)) for end in extent.ends)
 
     def may_be_same_fault(self, other: "TracedLoss") -> bool:
-        """Return whether the flows are lost in the same way, on one network link or in one cluster's nodes or pods."""
+        """Return whether two packet losses are of the same kind, and on one link or in one cluster's nodes or pods."""
         # Rejections and drops count as one kind, because the client may never see the ICMP error: such errors are rate
         # limited, and the error for a rejected reply goes to the server.
         if (self.loss.kind is LossKind.MISROUTED) != (other.loss.kind is LossKind.MISROUTED):
@@ -80,7 +80,7 @@ class TracedLoss:
 
 
 def traced_losses(traces: Iterable[Trace]) -> list[TracedLoss]:
-    """Return the losses of the traces that show one.
+    """Return where packets are lost, for each packet trace that shows a loss.
 
     A packet whose server port was changed counts as lost there: any later hop may be the one that discards it.
     """

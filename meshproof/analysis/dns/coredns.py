@@ -46,7 +46,7 @@ _UNMODELED_PLUGINS = ("azure", "clouddns", "etcd", "fanout", "grpc", "kubernetai
 
 @dataclass(frozen=True)
 class RewriteRule:
-    """A rule that sets `field` to `value` if `pattern` matches the query name with its trailing dot."""
+    """A CoreDNS `rewrite` rule: it sets `field` to `value` if `pattern` matches the query name with its final dot."""
 
     field: str
     pattern: re.Pattern[str]
@@ -55,7 +55,7 @@ class RewriteRule:
     is_regex: bool = False
 
     def rename(self, match: re.Match[str]) -> str:
-        """Return the new name. A regex rule replaces the whole name, the others only what they match."""
+        """Return the query name after this rule. A regex rule replaces the whole name, the others only the match."""
         name = _absolute(self.value)
         if not self.is_regex:
             return name.join(self.pattern.split(match.string))
@@ -65,7 +65,7 @@ class RewriteRule:
 
 
 def parse_rewrite(directive: Directive) -> RewriteRule | None:
-    """Parse the inline or block form of a rule. Return None if its effect is not modeled."""
+    """Parse a CoreDNS `rewrite` directive, in inline or block form. Return None if its effect is not modeled."""
     words = [*directive.arguments, *(word for line in directive.block for word in (line.name, *line.arguments))]
     mode = words.pop(0).lower() if words and words[0].lower() in ("stop", "continue") else "stop"
     # Python would misread POSIX character classes, and the server's environment is unknown.
@@ -87,7 +87,7 @@ def parse_rewrite(directive: Directive) -> RewriteRule | None:
 
 
 def rewrite_query(block: ServerBlock, name: str) -> tuple[str, int | None]:
-    """Return the name that the block's later plugins see, and the TTL in seconds if a rule sets one."""
+    """Apply a server block's `rewrite` rules to a query name; return the new name and any TTL (seconds) they set."""
     ttl = None
     for rule in filter(None, map(parse_rewrite, block.all("rewrite"))):
         if match := rule.pattern.search(_absolute(name)):
@@ -212,7 +212,7 @@ def forwards_of(block: ServerBlock) -> tuple[Forward, ...]:
 
 
 def zone_forwards(corefile: Corefile) -> Iterator[ZoneForward]:
-    """Yield every forward once per address of its server block, with the narrower of their two zones."""
+    """Yield each `forward` once per address of its server block, with the zone that both of them cover."""
     for block in corefile.blocks:
         for forward in forwards_of(block):
             for address in block.addresses:
@@ -221,7 +221,7 @@ def zone_forwards(corefile: Corefile) -> Iterator[ZoneForward]:
 
 
 def trace_query(corefile: Corefile, name: str) -> QueryHandling:
-    """Determine how a pod's plain DNS query for the name is handled."""
+    """Return the server block and the plugins with which CoreDNS handles a pod's plain DNS query for the name."""
     name = normalize_dns_name(name)
     served = [
         (address.zone, block)
@@ -302,7 +302,7 @@ def max_cache_seconds(block: ServerBlock, ttl: int, name: str, kind: str = "succ
 
 
 def kept_ttl(block: ServerBlock, seconds: int) -> int:
-    """Return the TTL with which a response that is cached for `seconds` is last served: 0, except with `keepttl`."""
+    """Return the TTL of a response when it is last served from a cache of `seconds`: 0, except with `keepttl`."""
     cache = block.first("cache")
     return seconds - _stale_seconds(cache) if cache and cache.option("keepttl") else 0
 

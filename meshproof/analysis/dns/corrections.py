@@ -36,7 +36,7 @@ Files = dict[str, str]
 
 
 def upstreams_of(plan: Plan, dns: Dns, owner: str) -> list[str]:
-    """Return ADDRESS[:PORT] of a region's DNS for other clusters. If nothing exposes it, `NODE_PORT` is assumed."""
+    """Return the ADDRESS[:PORT] entries to which other clusters should forward the DNS zone of the region `owner`."""
     if plan.services_routed:
         cluster_ip = plan.region(owner).dns_address
         exists = any((frontend.region, frontend.address) == (owner, cluster_ip) for frontend in dns.frontends)
@@ -109,7 +109,7 @@ def _zone_to_forward(plan: Plan, dns: Dns, client: str, owner: str) -> str:
 
 
 def _correct_zone(plan: Plan, dns: Dns, config: DnsConfiguration, owner: str, files: Files) -> bool:
-    """Edit `files` so that they forward the owner's zone. Return False if no simple edit does that."""
+    """Edit the Corefiles in `files` to forward the DNS zone of the region `owner`; False if no simple edit does."""
     client = config.region
     zone, upstreams = _zone_to_forward(plan, dns, client, owner), upstreams_of(plan, dns, owner)
     if config.kube_dns_domain or not (zone and upstreams):
@@ -132,7 +132,7 @@ def _count_zones(plan: Plan, dns: Dns, client: str, forward: Forward) -> int:
 
 
 def _mistyped_zone(plan: Plan, dns: Dns, client: str, owner: str, zone: str) -> ZoneForward | None:
-    """Return a `forward` to the owner whose zone looks like a typo of `zone`, in a namespace that exists nowhere."""
+    """Return a `forward` to the region `owner` whose zone looks like a typo of `zone` and names no real namespace."""
     existing = {name for _, names in dns.namespaces for name in names}
     for rule in zone_forwards(server_corefiles(dns)[client]):
         is_unused = zone_namespace(plan, rule.zone) not in existing and rule.zone == rule.address.zone

@@ -86,7 +86,7 @@ def cache_corefiles(dns: Dns) -> dict[str, Corefile]:
 
 
 def all_corefiles(dns: Dns) -> list[tuple[str, Corefile]]:
-    """Return (region, configuration) for servers and caches."""
+    """Return (region, parsed Corefile) for each region's DNS servers and for each NodeLocal DNSCache."""
     return [*server_corefiles(dns).items(), *cache_corefiles(dns).items()]
 
 
@@ -108,7 +108,7 @@ def trace_from_pod(dns: Dns, region: str, name: str) -> tuple[QueryHandling, ...
 
 
 def remote_zone(plan: Plan, dns: Dns, region: str, owner: str) -> str:
-    """Return the owner's zone that a region must resolve.
+    """Return the DNS zone of the region `owner` that the pods of `region` must be able to resolve.
 
     Without a database, it is a namespace that this region forwards to the owner, or else one that another region does.
     """
@@ -130,13 +130,13 @@ def _is_namespace_of(plan: Plan, dns: Dns, client: str, owner: str, rule: ZoneFo
 
 
 def forwards_to(dns: Dns, client: str, owner: str, forward: Forward) -> bool:
-    """Return whether an upstream is a DNS address of `owner`. Where service CIDRs overlap, the client's own wins."""
+    """Return whether a `forward` has an upstream that is a DNS address of the region `owner` and not of `client`."""
     regions = {frontend.region for frontend in dns.frontends if (frontend.address, frontend.port) in forward.targets}
     return owner in regions and client not in regions
 
 
 def untested_without_zones(plan: Plan, dns: Dns) -> Verdict | None:
-    """Return the verdict of a check of remote zones if the plan has none, and some region has no forwarded zone.
+    """Return "not tested" if the plan has no shared DNS zones and some region's zone is not forwarded; else None.
 
     The zones that are forwarded may then be those of one application, which the other clusters do not need.
     """
@@ -155,7 +155,7 @@ def untested_without_zones(plan: Plan, dns: Dns) -> Verdict | None:
 
 
 def remote_forward(plan: Plan, dns: Dns, region: str, owner: str, host: str = "name") -> RemoteForward | None:
-    """Return the region's forward for HOST in the owner's zone, unless it also covers other regions' zones."""
+    """Return the `forward` by which `region` resolves `host` in the zone of `owner`; None without a specific one."""
     zone = remote_zone(plan, dns, region, owner)
     hops = trace_from_pod(dns, region, f"{host}.{zone}")
     if plan.uses_clusterset or not hops or not (forward := hops[-1].forward):
@@ -166,14 +166,14 @@ def remote_forward(plan: Plan, dns: Dns, region: str, owner: str, host: str = "n
 
 
 def planned_forwards(plan: Plan, dns: Dns) -> Iterator[tuple[RegionPlan, RegionPlan, RemoteForward]]:
-    """Yield (forwarding region, zone owner, forward) for each planned forward that is configured."""
+    """Yield (forwarding region, zone owner, forward) for each region that forwards another region's DNS zone."""
     for region, other in plan.ordered_pairs():
         if rule := remote_forward(plan, dns, region.name, other.name):
             yield region, other, rule
 
 
 def kube_dns_corefile(domain: str) -> Corefile:
-    """Return the equivalent of kube-dns without stub domains. `upstreamNameservers` is not modeled."""
+    """Return a Corefile that behaves like kube-dns without stub domains. `upstreamNameservers` is not modeled."""
     at = Position("kube-dns", 1)
     kubernetes = Directive("kubernetes", (domain,), at, (Directive("ttl", (str(RECORD_TTL_S),), at),))
     root = _forwarding_block(".", ["/etc/resolv.conf"], at, None)
@@ -181,7 +181,7 @@ def kube_dns_corefile(domain: str) -> Corefile:
 
 
 def with_stub_domains(corefile: Corefile, files: Sequence[tuple[str, str]], max_ttl: int | None = None) -> Corefile:
-    """Add a server block per stub domain in the ("CONFIGMAP/KEY", text) files, or a problem if they are invalid."""
+    """Return the Corefile with a server block per `stubDomains` entry in `files`, or with a problem if invalid."""
     file, text = next((file for file in files if file[0].endswith("/stubDomains")), ("", ""))
     try:
         domains = json.loads(text.strip() or "{}")

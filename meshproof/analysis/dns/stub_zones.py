@@ -15,12 +15,12 @@ _CUSTOM_IMPORT = re.compile(r"^\s*import \S*custom/\*\.server", re.MULTILINE)
 
 
 def server_block(zone: str, upstreams: Iterable[str], port: int = 53) -> str:
-    """Render the block for a zone. An upstream is ADDRESS[:PORT]; `port` is that on which CoreDNS listens."""
+    """Render a CoreDNS server block that listens on `port` and forwards a zone to ADDRESS[:PORT] upstreams."""
     return f"{zone}:{port} {{\n    errors\n    cache {CACHE_SECONDS}\n    forward . {' '.join(upstreams)}\n}}\n"
 
 
 def imports_custom_blocks(corefile: str) -> bool:
-    """Return whether blocks belong in `CUSTOM_CONFIG_MAP`, as on k3s and AKS, which overwrite their Corefile."""
+    """Return whether a Corefile imports server blocks from the ConfigMap coredns-custom, as on k3s and AKS."""
     return bool(_CUSTOM_IMPORT.search(corefile))
 
 

@@ -20,12 +20,12 @@ def shared_zone(plan: Plan, region: str) -> str:
 
 
 def headless_name(plan: Plan, region: str) -> str:
-    """Return the name that lists a region's database pods; in a ClusterSet, with all others of that namespace."""
+    """Return the DNS name of a region's headless database Service. In a ClusterSet, other regions may share it."""
     return f"{database_of(plan).service_in(region)}.{shared_zone(plan, region)}"
 
 
 def cluster_domain_of(plan: Plan, zone: str) -> str | None:
-    """Return the longest cluster domain that contains the zone. `cluster.local` counts even behind an alias."""
+    """Return the longest of the planned cluster domains and `cluster.local` that contains the zone, or None."""
     domains = {CLUSTER_DOMAIN, *(region.cluster_domain for region in plan.regions)}
     return max((domain for domain in domains if in_zone(zone, domain)), key=len, default=None)
 

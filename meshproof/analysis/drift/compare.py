@@ -107,7 +107,7 @@ def _rtts(run: Snapshot) -> Iterator[tuple[str, float]]:
 
 
 def _setting_changes(before: Snapshot, after: Snapshot) -> Iterator[Change]:
-    """Yield one change for all locations that have the same difference. New and deleted nodes are listed only once."""
+    """Yield the settings that differ between two runs, one change for all nodes or regions with the same difference."""
     old_nodes, new_nodes = _nodes(before), _nodes(after)
     listed = {region for region, _ in old_nodes} & {region for region, _ in new_nodes}
     replaced = {node for node in old_nodes ^ new_nodes if node[0] in listed}
@@ -192,7 +192,7 @@ def _is_regression(category: Category, old: Set[str], new: Set[str]) -> bool:
 
 
 def _format(values: Set[str], other: Set[str]) -> str:
-    """List the values, or only those that `other` lacks if there are many, such as the fields of a policy."""
+    """Format a setting's values for a report: all of them or, if there are many, only those that `other` lacks."""
     if not values:
         return ABSENT
     shown = values if len(values | other) <= SHOWN_VALUES else values - other

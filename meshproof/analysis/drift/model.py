@@ -53,7 +53,7 @@ class Drift:
 
     @property
     def summary(self) -> str:
-        """One line: "3 changes since ID (verdicts 1, routes 2)"."""
+        """A one-line summary of the changes, such as "3 changes since ID (verdicts 1, routes 2)"."""
         partial = "; some facts were not compared" if self.not_compared else ""
         if not self.changes:
             return f"No drift since {self.baseline}{partial}"

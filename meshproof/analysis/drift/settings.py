@@ -36,7 +36,7 @@ _POD_INTERFACE = re.compile(r"(azv|cali|eni|gke|lxc|veth)[0-9a-f]{6,}")
 
 @dataclass(frozen=True)
 class Key:
-    """The identity of a value across runs.
+    """The key by which a setting, such as a route or an MTU, is matched between two runs.
 
     Attributes:
         part: the field of the fact family that it comes from, as in `Gap.parts`.
@@ -73,14 +73,14 @@ class Context:
 
 
 def inventory_settings(facts: Inventory, _context: Context) -> Settings:
-    """Yield each node's address and readiness."""
+    """Yield (key, value) with each node's address and readiness, for the comparison of two runs."""
     for node in (*facts.nodes, *(excluded.node for excluded in facts.excluded_nodes if excluded.problem)):
         state = f"Ready at {node.internal_ip}" if node.ready else DOWN
         yield Key(Category.NODES, "nodes", node.region, "", f"node {node.name}"), state
 
 
 def routing_settings(facts: Routing, context: Context) -> Settings:
-    """Yield BGP sessions and best paths."""
+    """Yield (key, value) for each BGP session and best BGP route, except the routes that come and go with pods."""
     for session in facts.sessions:
         subject = f"BGP session with {session.peer_address or session.name}"
         state = f"Established, AS {session.peer_as or 'not read'}" if session.established else DOWN
@@ -94,7 +94,7 @@ def routing_settings(facts: Routing, context: Context) -> Settings:
 
 
 def forwarding_settings(facts: Forwarding, context: Context) -> Settings:
-    """Yield FIB routes and interface MTUs."""
+    """Yield (key, value) for each interface MTU and FIB route, except the routes that come and go with pods."""
     for route in facts.routes:
         if not context.follows_pods(route.prefix, unicast=route.kind == "unicast"):
             key = Key(Category.ROUTES, "routes", route.region, route.node, f"route to {route.prefix}")
@@ -118,7 +118,7 @@ def _next_hops(route: FibRoute, context: Context) -> Iterator[str]:
 
 
 def cloud_settings(facts: CloudNetworks, _context: Context) -> Settings:
-    """Yield VPC routes, peerings and security group rules."""
+    """Yield (key, value) for each VPC route, peering and security group rule, for the comparison of two runs."""
     for table in facts.route_tables:
         for route in table.routes:
             key = Key(Category.ROUTES, "route_tables", table.region, "", f"{table.name} route to {route.destination}")
@@ -190,7 +190,7 @@ def _describe(certificate: Certificate) -> str:
 
 
 def policy_settings(facts: Policies, context: Context) -> Settings:
-    """Yield "PATH=VALUE" for the labels and spec of each object, and the CNI's policy settings."""
+    """Yield (key, "PATH=VALUE") for each label and spec field of the policy objects, then the CNI's policy settings."""
     is_synced = _synced_addresses(facts, context.plan)
     for policy in facts.objects:
         name = f"{policy.namespace}/{policy.name}".removeprefix("/")

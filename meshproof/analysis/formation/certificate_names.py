@@ -30,7 +30,7 @@ def planned_sans(plan: Plan, region: str) -> tuple[str, ...]:
 
 
 def dialled_names(plan: Plan, workloads: Workloads, members: Iterable[PlannedMember]) -> dict[PlannedMember, set[str]]:
-    """Return the names under which peers verify each pod: its FQDN, what it advertises, and entries of join lists."""
+    """Return the host names that each database pod's certificate must match: FQDN, advertised name and join entries."""
     names = defaultdict(set, {member: {member.name} for member in members})
     for region, start in _start_commands(workloads):
         targets = join_targets(plan, workloads, region)
@@ -53,7 +53,7 @@ def is_in_start_command(name: str, workloads: Workloads) -> bool:
 
 
 def _advertised_domain(start: StartCommand) -> str:
-    """Return the advertised name without its first label, which is a variable for the pod's name."""
+    """Return the domain of the host name that `cockroach start` advertises, without the label for the pod's name."""
     return _hostname(start.value("--advertise-host", "--advertise-addr")).partition(".")[2]
 
 

@@ -23,7 +23,7 @@ def may_connect(plan: Plan, source: str, target: str, port: int, role: str = CLI
 
 
 def firewalled_ports(plan: Plan) -> frozenset[int]:
-    """Return the database's ports that may be closed between regions. A firewall has to admit only SQL and RPC."""
+    """Return the database ports that a firewall may close between regions: the console port, or none."""
     return frozenset() if plan.underlay.admits_probes else frozenset({database_of(plan).console_port})
 
 
@@ -34,7 +34,7 @@ def declared_open_ports(plan: Plan, source: tuple[str, str], target: tuple[str, 
 
 
 def may_log_in(fleet: Fleet, source: str, target: str) -> bool:
-    """Return whether a client in `source` may open an SQL session in `target`, by policy or a direct address."""
+    """Return whether a client in region `source` may open an SQL session in `target`, by policy or direct address."""
     direct = {region for region, _, _ in fleet.database.addresses} if fleet.database else set()
     return {source, target} <= direct or may_connect(fleet.plan, source, target, database_of(fleet.plan).sql_port)
 
@@ -67,7 +67,7 @@ def may_fail_over(plan: Plan, source: str) -> bool:
 
 
 def stand_in_remark(plan: Plan) -> str:
-    """Return a remark if the stand-in database had to connect clients from another region than their own; or ""."""
+    """Return a remark if some clients of the lab's PostgreSQL stand-in may not connect across regions; else ""."""
     database = database_of(plan)
     pairs = plan.ordered_pairs()
     if database.engine == COCKROACHDB or all(may_connect(plan, a.name, b.name, database.sql_port) for a, b in pairs):
@@ -76,12 +76,12 @@ def stand_in_remark(plan: Plan) -> str:
 
 
 def login_database(database: DatabasePlan) -> str:
-    """Return the SQL database of every login that needs no particular one."""
+    """Return the name of the SQL database to log in to when a connection needs no particular one."""
     return database.login_database if database.engine == COCKROACHDB else "postgres"
 
 
 def needs_port(port: int) -> str:
-    """Return the reason why a connection to a closed port is not tried."""
+    """Return the message that a connection is not tried because `policy.allow` does not open this port for clients."""
     return f"needs port {port} for the client in policy.allow"
 
 

@@ -38,7 +38,7 @@ def _not_covered(plan: Plan, region: str, names: Iterable[str]) -> list[str]:
 
 
 def with_setup_step(plan: Plan, workloads: Workloads, down: Down, finding: Finding, *, is_new: bool) -> Finding:
-    """Add to the finding of a database pod that is down the step that it waits for, if its state shows one.
+    """Return the finding of a database pod that is down, with the set-up step that it waits for, if one is evident.
 
     `is_new` says that every pod of every region waits for initialization.
     """
@@ -57,7 +57,7 @@ def with_setup_step(plan: Plan, workloads: Workloads, down: Down, finding: Findi
 
 
 def _with_missing_secret(plan: Plan, down: Down, finding: Finding) -> Finding:
-    """Mark a pod's finding as a missing certificate Secret, if it is one. Only the planned Secret gets a fix.
+    """Return a pod's finding with the certificate step, and a fix if possible, if it lacks a certificate Secret.
 
     `meshproof init` reads no Secret, so the environment file may not have its name.
     """
@@ -78,7 +78,7 @@ def _with_missing_secret(plan: Plan, down: Down, finding: Finding) -> Finding:
 
 
 def _with_init(plan: Plan, pod: DatabasePod, finding: Finding) -> Finding:
-    """Advise checking whether `cockroach init` is due. Pods that lost their stores wait alike; it would hide that."""
+    """Return the finding with advice to check whether the database is new and needs `cockroach init`, or lost data."""
     database = database_of(plan)
     host = f"--host={database.pod_fqdn(pod.region, pod.name)}:{database.rpc_port}"
     init = (PROGRAM, "init", host, *_init_flags(pod, database.certificate_folder))
@@ -91,7 +91,7 @@ def _with_init(plan: Plan, pod: DatabasePod, finding: Finding) -> Finding:
 
 
 def _init_flags(pod: DatabasePod, certificate_folder: str) -> list[str]:
-    """Return the flags that must agree with those of `cockroach start`."""
+    """Return the security and cluster name flags of `cockroach init` that match the pod's `cockroach start`."""
     secure = f"--certs-dir={certificate_folder}"
     try:
         start = expanded_start(pod.command, dict(pod.variables))

@@ -41,7 +41,7 @@ def has_ordinal(database: DatabasePlan, region: str, pod: str) -> bool:
 
 
 def region_members(database: DatabasePlan, region: str, listed: Collection[str] = ()) -> tuple[PlannedMember, ...]:
-    """Return the pods to expect in a region: SERVICE-0 and so on, unless the `listed` pods are named otherwise."""
+    """Return a region's expected database pods: SERVICE-0 and so on, or the `listed` pods if their names differ."""
     pods = [f"{database.service_in(region)}-{ordinal}" for ordinal in range(database.replicas_in(region))]
     if not (set(listed) <= set(pods) or set(pods) <= set(listed)):
         pods = list(listed)
@@ -49,7 +49,7 @@ def region_members(database: DatabasePlan, region: str, listed: Collection[str] 
 
 
 def planned_members(plan: Plan, listed: Collection[tuple[str, str]] = ()) -> tuple[PlannedMember, ...]:
-    """Return the `region_members` of all regions, given (region, name) of the existing pods."""
+    """Return the database pods to expect in all regions. `listed` has (region, name) of the pods that exist."""
     return tuple(
         member
         for region in plan.regions
@@ -58,7 +58,7 @@ def planned_members(plan: Plan, listed: Collection[tuple[str, str]] = ()) -> tup
 
 
 def expected_members(plan: Plan, workloads: Workloads) -> tuple[PlannedMember, ...]:
-    """Return the `planned_members` for the pods in the facts."""
+    """Return the database pods to expect in all regions, named like the observed pods if their names differ."""
     return planned_members(plan, [(pod.region, pod.name) for pod in workloads.pods])
 
 
@@ -68,12 +68,12 @@ def count_planned_nodes(plan: Plan) -> int:
 
 
 def lacks_members(plan: Plan, database: Database) -> bool:
-    """Return whether fewer members may be live than are planned."""
+    """Return whether the database has fewer nodes than planned, not counting those that are known to be dead."""
     return sum(node.live is not False for node in database.nodes) < count_planned_nodes(plan)
 
 
 def describe_replicas(plan: Plan) -> str:
-    """Return "3 per region", or each region's number if they differ."""
+    """Describe the planned number of database pods: "3 per region", or each region's number if they differ."""
     counts = {region.name: database_of(plan).replicas_in(region.name) for region in plan.regions}
     if len(set(counts.values())) == 1:
         return f"{max(counts.values())} per region"
@@ -81,14 +81,14 @@ def describe_replicas(plan: Plan) -> str:
 
 
 def member_of(plan: Plan, node: DatabaseNode) -> PlannedMember | None:
-    """Return the pod that reported the node's ID or, if none did, as for a dead node, the `advertised_member`."""
+    """Return the pod of a database node: the one that reported its ID, else the one that it advertises, or None."""
     if node.pod:
         return PlannedMember(*node.pod, database_of(plan).pod_fqdn(*node.pod))
     return advertised_member(plan, node)
 
 
 def advertised_member(plan: Plan, node: DatabaseNode) -> PlannedMember | None:
-    """Return the pod whose name the node advertises, if that name is valid in all regions. The pod may not exist."""
+    """Return the pod, existing or not, whose name a database node advertises; None unless valid in all regions."""
     database, host = database_of(plan), host_of(node.advertised).lower().removesuffix(".")
     pod = host.partition(".")[0]
     for region in sorted(plan.regions, key=lambda region: region.name != node.region):
@@ -98,7 +98,7 @@ def advertised_member(plan: Plan, node: DatabaseNode) -> PlannedMember | None:
 
 
 def is_external_name(plan: Plan, host: str) -> bool:
-    """Return whether a host is a name outside cluster DNS, as opposed to a pod's or Service's name, even misspelt."""
+    """Return whether a host name is outside cluster DNS. A pod's or Service's name is not, even if it is misspelt."""
     database, labels = database_of(plan), host.lower().removesuffix(".").split(".")
     domains = (CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, *(region.cluster_domain for region in plan.regions))
     short = any(
@@ -116,7 +116,7 @@ def region_of_node(plan: Plan, node: DatabaseNode) -> str:
 
 
 def has_other_localities(plan: Plan, database: Database) -> bool:
-    """Return whether no locality names a planned region, as when the tiers are only zones or data centres."""
+    """Return whether the database nodes have localities, but none of them names a region of the plan."""
     tiers = {node.region for node in database.nodes if node.has_descriptor}
     return bool(tiers) and tiers.isdisjoint(region.name for region in plan.regions)
 
@@ -172,7 +172,7 @@ def database_region_gaps(plan: Plan, observed: Iterable[str], what: str) -> list
 
 
 def pod_templates(workloads: Workloads) -> dict[str, StatefulSet | DatabasePod]:
-    """Return the StatefulSets, and the pods of regions that have none, by their subject in findings."""
+    """Return the database's StatefulSets, and its pods in regions without one, keyed by their name in findings."""
     regions = {stateful_set.region for stateful_set in workloads.stateful_sets}
     return {
         **{

@@ -80,7 +80,7 @@ def replica_layout(placement: Placement) -> ReplicaLayout:
 def loses_quorum(
     plan: Plan, database: Database, unit: Placement, regions: Collection[str], spared: Collection[str] | None = None
 ) -> bool:
-    """Return whether a group of ranges loses its quorum without these regions. All predictions rest on this.
+    """Return whether a group of ranges (`unit`) would lose its quorum if these regions were lost.
 
     Voters of unknown region count as lost. With `spared`, each region loses only one node, which is none of those.
     """
@@ -104,12 +104,12 @@ def critical_regions(plan: Plan, database: Database, unit: Placement) -> tuple[s
 
 
 def is_shared(unit: Placement) -> bool:
-    """Return whether every database may depend on these ranges: they hold system data, or have no known owner."""
+    """Return whether a group of ranges holds system data or has no known owner, so that every database may need it."""
     return unit.system or unit.owner.startswith("/")
 
 
 def by_actual_region(plan: Plan, database: Database) -> Database:
-    """Return the facts with each replica in its pod's region: an outage hits a pod whatever its locality says."""
+    """Return the database facts with each replica assigned to the region of its pod, whatever its locality says."""
     regions = {node.name: "" if node.live is False else region_of_node(plan, node) for node in database.nodes}
     with_tier = {node.name for node in database.nodes if node.region}
 
@@ -123,7 +123,7 @@ def by_actual_region(plan: Plan, database: Database) -> Database:
 
 
 def placement_gaps(plan: Plan, database: Database) -> list[Finding]:
-    """Return the reasons why the placement cannot show what the loss of a planned region does."""
+    """Return gaps if the replica placement was not observed, or names other regions than the environment file."""
     reported = {replica.region for unit in database.placement for replica in unit.replicas} - {""}
     planned = {region.name for region in plan.regions}
     gaps = gap_findings(database.gaps, "placement")
@@ -278,7 +278,7 @@ def _units_at_risk(plan: Plan, database: Database) -> Iterator[Placement]:
 
 
 def _undecided_ranges(plan: Plan, database: Database) -> Iterator[Finding]:
-    """Yield a gap for ranges that depend on one region, but are moving or belong to no visible database."""
+    """Yield a gap for each group of ranges that depends on one region, but is moving or has no visible database."""
     visible = {goal.database for goal in database.goals}
     for unit in _units_at_risk(plan, database):
         if unit.moving:
@@ -295,7 +295,7 @@ def _undecided_ranges(plan: Plan, database: Database) -> Iterator[Finding]:
 
 
 def with_survival_advice(plan: Plan, database: Database, violations: Sequence[Finding]) -> list[Finding]:
-    """Add to these findings the SQL that lets the user's databases survive, or else what to check first.
+    """Return the findings with advice on how the databases can survive a region's loss: SQL, or what to check first.
 
     They are unchanged if no database fails by its own goal or ranges. `database` is the result of `by_actual_region`.
     """
@@ -355,7 +355,7 @@ def _describe_change(plan: Plan, goal: SurvivalGoal) -> str:
 
 
 def placement_cause(layout: ReplicaLayout, units: Sequence[Placement], min_regions: int, database: Database) -> str:
-    """Return the member, locality or zone configuration that explains a layout, or ""."""
+    """Return why replicas span too few regions: a dead node, a missing locality or a zone configuration; or ""."""
     if "" in {*dict(layout.voters), *layout.non_voting}:
         dead = {node.name for node in database.nodes if node.live is False}  # `by_actual_region` gives them no region
         is_on_dead_node = any(replica.node in dead for unit in units for replica in unit.replicas)

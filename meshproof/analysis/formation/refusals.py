@@ -26,7 +26,7 @@ def with_sqlstate(message: str, code: str) -> str:
 
 
 def explain_refusal(message: str, code: str) -> str:
-    """Return an error message with its reason if its SQLSTATE is that of a refusal, and otherwise ""."""
+    """Return a database error with its reason if the server refused on purpose (login, privilege, limit); else ""."""
     reason = _reason(code)
     if code and THROTTLED in message:
         reason = "the cluster is throttled: install a licence, or allow its telemetry"

@@ -50,7 +50,7 @@ class _LedgerChecker:
         yield from self._duplicates()
 
     def _missing(self) -> Iterator[Anomaly]:
-        """Report required elements that a read omits."""
+        """Yield anomalies for the ledger elements that a read omits, although they were acknowledged or read before."""
         acknowledgements = sorted(
             (operation for operation in self.appends if operation.result is OperationResult.OK),
             key=attrgetter("completed"),
@@ -94,7 +94,7 @@ class _LedgerChecker:
                 )
 
     def _unexpected(self) -> Iterator[Anomaly]:
-        """Report elements whose append failed or had not been invoked."""
+        """Yield anomalies for the ledger elements that were read although their append failed or had not begun."""
         by_invocation = sorted(
             (operation for operation in self.appends if operation.result is not OperationResult.FAILED),
             key=attrgetter("invoked"),

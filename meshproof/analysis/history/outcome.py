@@ -42,7 +42,7 @@ UNREPLICATED = re.compile(r"cancell?ing (the )?wait for synchronous replication|
 
 
 def classify_result(error: SqlFailure | None, *, read: bool = False, notices: tuple[str, ...] = ()) -> OperationResult:
-    """Return the result of a statement that was sent.
+    """Return whether an SQL statement that was sent succeeded (OK), had no effect (FAILED) or may have (UNKNOWN).
 
     Args:
         error: None on success.

@@ -32,7 +32,7 @@ _MAX_SHRINK_WINDOW = 60
 
 
 class SearchLimitError(Exception):
-    """The search exceeded its memory or step limit."""
+    """The search for a linearization of a history exceeded its memory or step limit."""
 
 
 def first_nonlinearizable(
@@ -86,7 +86,7 @@ def observed_value(operation: Operation) -> tuple[RegisterValue, ...]:
 
 
 def _events(operations: Sequence[Operation]) -> list[tuple[float, bool, int]]:
-    """Return sorted (time, is_completion, number). Invocations win ties, so tied operations are concurrent."""
+    """Return (time, is_completion, operation number) of all invocations and successful completions, sorted by time."""
     invocations = [(operation.invoked, False, operation.number) for operation in operations]
     completions = [
         (operation.completed, True, operation.number)
@@ -99,7 +99,7 @@ def _events(operations: Sequence[Operation]) -> list[tuple[float, bool, int]]:
 def _linearize(
     configurations: set[Configuration], number: int, pending: Mapping[int, Operation]
 ) -> tuple[set[Configuration], int]:
-    """Return the configurations in which operation `number` is linearized, and the count of those visited."""
+    """Return the search states in which the operation `number` has taken effect, and the number of states visited."""
     reads = [
         (other, operation.output[0] if operation.output else None)
         for other, operation in pending.items()
@@ -108,7 +108,7 @@ def _linearize(
     writes = [(other, operation) for other, operation in pending.items() if operation.op_type is not OperationType.READ]
 
     def apply_reads(value: RegisterValue, linearized: frozenset[int]) -> Configuration:
-        """Linearize all matching reads eagerly, which is safe because reads do not change the value."""
+        """Return the search state with every pending read of `value` linearized, which leaves the value unchanged."""
         matching = [other for other, output in reads if output == value and other not in linearized]
         return (value, linearized.union(matching)) if matching else (value, linearized)
 
@@ -179,7 +179,7 @@ def _shrink(operations: Sequence[Operation], invalid: Operation) -> list[Operati
 
 
 def _since(start: float, operations: Sequence[Operation]) -> list[Operation]:
-    """Return the history after `start`. Operations pending then become optional: they may have applied earlier."""
+    """Return the operations that can take effect after `start`. Those that began earlier become optional."""
     later = [
         _relax(operation, operation.invoked > start)
         for operation in operations
@@ -204,7 +204,7 @@ _UNSET: tuple[RegisterValue, ...] = (None,)
 
 
 def _initial_values(operations: Sequence[Operation]) -> tuple[RegisterValue, ...]:
-    """Return every value that the operations observe, and one that represents all others."""
+    """Return the initial register values to try: each one that the operations observe, and one for all others."""
     values = {value for operation in operations for value in observed_value(operation)}
     unobserved = max((value for value in values if value is not None), default=0) + 1
     return (*values, unobserved)

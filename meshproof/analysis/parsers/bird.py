@@ -52,7 +52,7 @@ class DaemonClock:
     started: datetime
 
     def age(self, since: str) -> float | None:
-        """Return the seconds since an earlier time; None for a date alone, which BIRD prints after 20 hours."""
+        """Return the seconds since a time that BIRD printed; None for a date alone, which it prints after 20 hours."""
         if ":" not in since:
             return None
         if "-" in since:
@@ -258,7 +258,7 @@ def _parse_bgp(name: str, info: str, lines: Iterable[str]) -> BgpStatus:
 
 
 def _error(info: str, state: str) -> str:
-    """Return the error in the info column. It follows the state, which a disabled session omits."""
+    """Return the error text in the Info column of `show protocols`, without the BGP state before it; "" if none."""
     return info.removeprefix(state).strip()
 
 

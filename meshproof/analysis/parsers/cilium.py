@@ -242,7 +242,7 @@ def _status_json(status: Any) -> AgentStatus:
 
 
 def _identity_range(lowest: int, highest: int) -> tuple[int | None, int]:
-    """Return (cluster id, identity bits). The range of cluster id 0 starts after the 256 reserved identities."""
+    """Return (cluster id or None, identity bits), derived from the range of identities that an agent allocates."""
     size = highest + 1 - lowest
     if lowest == 0 or size & (size - 1):
         return (0 if lowest == 256 else None), IDENTITY_BITS
@@ -255,7 +255,7 @@ def _masquerades(masquerading: Mapping[str, Any]) -> bool:
 
 
 def _has_answered(status: str) -> bool:
-    """Return whether an etcd endpoint answers. Cilium's `connected` says only that a client exists (issue 29161)."""
+    """Return whether Cilium's status message for a remote etcd shows at least one connected endpoint."""
     return re.search(r"\b[1-9]\d*/\d+ connected", status) is not None
 
 
@@ -506,7 +506,7 @@ def _json_of(value: str) -> dict[str, Any]:
 
 
 def without_logs(output: str) -> str:
-    """Remove log lines and outer whitespace. `cilium-dbg kvstore` logs to stdout, before and between the data."""
+    """Return the output of a Cilium command without log lines and outer whitespace. Some commands log to stdout."""
     return _LOG_LINE.sub("", output).strip()
 
 

@@ -74,7 +74,7 @@ def _script(words: Sequence[str]) -> str | None:
 
 @lru_cache(maxsize=256)
 def _split_once(script: str) -> tuple[tuple[str, ...], ...]:
-    """Return the commands of a script. All pods of a StatefulSet have the same one, and they are read repeatedly."""
+    """Return the words of each command of a shell script. Cached, as all pods of a StatefulSet have the same one."""
     return tuple(map(tuple, _split(script)))
 
 
@@ -206,13 +206,13 @@ def expand_variables(text: str, variables: Mapping[str, str], *, shell: bool) ->
 
 
 def join_variables(command: Sequence[str], environment: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Return the environment variables in the join list and cluster name, unless the script reassigns them."""
+    """Return (name, value) of the environment variables that `--join` and `--cluster-name` use, unless reassigned."""
     used = join_references(command, {})
     return tuple((name, value) for name, value in environment.items() if name in used)
 
 
 def join_references(command: Sequence[str], environment: Mapping[str, str]) -> set[str]:
-    """Return the variables that the join list and cluster name need beyond `environment` and the script's own."""
+    """Return the variables in `--join` and `--cluster-name` that neither `environment` nor the shell script sets."""
     start = try_parse_start(command)
     text = ",".join([*start.join_addresses, start.value(CLUSTER_NAME)]) if start else ""
     expanded = expand_variables(text, environment, shell=_script(command) is not None)
@@ -266,7 +266,7 @@ def store_paths(command: Sequence[str], variables: Mapping[str, str], *, working
 
 
 def _programs(command: Sequence[str]) -> list[str]:
-    """Return what a container runs, apart from its shell and `_PREPARATIONS`."""
+    """Return the programs that a container's command runs, except its shell and set-up commands such as `mkdir`."""
 
     def program(words: Sequence[str]) -> str:
         names = (posixpath.basename(word).removesuffix(".sh") for word in words if not _ASSIGNMENT.match(word))
@@ -278,7 +278,7 @@ def _programs(command: Sequence[str]) -> list[str]:
 
 
 def _store_path(store: str, working_directory: str) -> str:
-    """Parse a value such as "attrs=ssd,path=/mnt/a"."""
+    """Return the absolute path, or `IN_MEMORY`, of a `--store` value such as "attrs=ssd,path=/mnt/a"."""
     fields = [field.removeprefix("path=") for field in store.split(",")]
     if IN_MEMORY in fields:
         return IN_MEMORY

@@ -127,7 +127,7 @@ class EffectiveRules:
 
 @dataclass
 class SpecIndex:
-    """Policy specs, indexed by the rarest label that their pod selector requires."""
+    """An index of Kubernetes or Cilium policy specs that finds those which select a pod."""
 
     specs: tuple[ParsedSpec, ...]
     identities: Identities
@@ -170,7 +170,7 @@ class SpecIndex:
 
 @dataclass(frozen=True)
 class RuleMatcher:
-    """Matches rules against flows.
+    """Matches the rules of Kubernetes or Cilium network policies against flows.
 
     Attributes:
         cidrs_match_pods: IP blocks match pod IPs.
@@ -193,7 +193,7 @@ class RuleMatcher:
         return None
 
     def first_unresolved(self, rules: Iterable[AdditiveRule], flow: Flow, direction: Direction) -> AdditiveRule | None:
-        """Return the first rule that may match through a peer resolved at run time. Such peers are never pods."""
+        """Return the first rule that may match the flow by a run-time peer, such as toFQDNs; None for a pod peer."""
         peer = flow.source if direction is Direction.INGRESS else flow.target
         if peer.kind is EndpointKind.POD:
             return None
@@ -246,7 +246,7 @@ def _covers(ports: Iterable[PortMatch], flow: Flow) -> bool:
 
 
 def _required_labels(subject: Selector) -> list[list[tuple[str, str]]]:
-    """Return the accepted (key, value) pairs of each `In` requirement."""
+    """Return, for each `In` requirement of a label selector, the (key, value) pairs that satisfy it."""
     return [
         [(requirement.key, value) for value in requirement.values]
         for requirement in subject

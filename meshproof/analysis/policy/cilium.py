@@ -109,7 +109,7 @@ _LAYER_7 = ("serverNames", "listener", "terminatingTLS", "originatingTLS")
 
 
 class CiliumEngine:
-    """Evaluates flows under Cilium.
+    """Decides whether the network policies allow a flow, as Cilium enforces them.
 
     ClusterNetworkPolicy has a tier before all other kinds, and one after them. Host policies (`nodeSelector`) are not
     evaluated.
@@ -124,7 +124,7 @@ class CiliumEngine:
         self.invalid_policies += self.cluster_policies.invalid_policies
 
     def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
-        """Evaluate egress at the source or ingress at the target."""
+        """Return whether policy allows a flow's egress at its source or ingress at its target, and by which rule."""
         pod, peer = (flow.target, flow.source) if direction is Direction.INGRESS else (flow.source, flow.target)
         options = self._snapshot.options_of(pod.cluster)
         if pod.kind is not EndpointKind.POD or why_unenforced(self._snapshot, pod):
@@ -248,7 +248,7 @@ class _SpecParser:
         )
 
     def _peers(self, rule: Mapping[str, Any], prefix: str) -> tuple[RulePeers | None, str]:
-        """Return (peers, dead rule reason); the reason is "" unless the peers are syntactically empty."""
+        """Return a rule's peers (None for any peer) and, if they are written so as to match nothing, the reason."""
         fields = self._peer_fields(rule, prefix)
         if not fields:
             return None, ""
@@ -366,7 +366,7 @@ def parse_cilium_selector(document: Mapping[str, Any]) -> Selector:
 
 
 def policies_denying_health(snapshot: PolicySnapshot) -> list[str]:
-    """Return the names of one cluster's clusterwide policies that close its health endpoints to other nodes.
+    """Return the names of the clusterwide policies that keep other nodes from probing Cilium's health endpoints.
 
     Only a default deny counts, and only if it denies both ping and HTTP from every node: the failure of a probe that
     may be allowed is evidence. Raises ValueError if `cluster-health-port` is not a number.

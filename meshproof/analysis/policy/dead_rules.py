@@ -26,7 +26,7 @@ _EMPTY_EXPLANATIONS = {
 
 
 def find_dead_additive_rules(snapshot: PolicySnapshot) -> tuple[DeadRule, ...]:
-    """Return the dead rules in policy order.
+    """Return the rules of Kubernetes and Cilium network policies that can never match, in policy order.
 
     A policy that selects nothing is reported once, under its own path. Reasons that depend on existing pods are
     reported only for clusters with known endpoints.
@@ -160,7 +160,7 @@ class _DeadRuleFinder:
         return not any(self._has_match(selector) for selector in peers.selectors)
 
     def _has_match(self, selector: Selector) -> bool:
-        """Return whether any peer matches. Reserved identities (host, world) are assumed to exist."""
+        """Return whether a selector matches an existing pod. Reserved identities (host, world) are assumed to exist."""
         if selector not in self._match_cache:
             reserved = any(requirement.key.startswith(RESERVED) for requirement in selector)
             self._match_cache[selector] = not selector or reserved or any(True for _ in self._pods.selected(selector))

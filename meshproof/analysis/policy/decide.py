@@ -33,20 +33,20 @@ _API_TYPES = {POLICY_KINDS.get((version.rpartition("/")[0], kind)): (version, ki
 
 
 class Evaluator:
-    """Evaluates flows. Policies are indexed once, so reuse an instance for all flows of a `PolicySnapshot`."""
+    """Decides whether the network policies of a snapshot allow a flow. Reuse it: the policies are indexed once."""
 
     def __init__(self, snapshot: PolicySnapshot) -> None:
         self.snapshot = snapshot
         self.engine = _create_engine(snapshot)
 
     def decide(self, flow: Flow) -> PolicyDecision:
-        """Evaluate egress at the source and ingress at the target."""
+        """Return the policy decisions on a flow's egress at its source and on its ingress at its target."""
         return PolicyDecision(
             egress=self.decide_direction(flow, Direction.EGRESS), ingress=self.decide_direction(flow, Direction.INGRESS)
         )
 
     def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
-        """Evaluate one direction. The result is unresolved if a policy of an unmodelled kind may apply."""
+        """Return the decision on a flow's egress or ingress, marked unresolved if an unmodelled policy may apply."""
         decision = self.engine.decide_direction(flow, direction)
         if not self.snapshot.unmodelled:
             return decision
@@ -55,7 +55,7 @@ class Evaluator:
 
 
 def dead_rules(snapshot: PolicySnapshot) -> tuple[DeadRule, ...]:
-    """Return the rules that never match, each with the reason. Those for probe pods match only during a run."""
+    """Return the policy rules that never match, each with the reason, except those of meshproof's own policies."""
     find = find_dead_calico_rules if snapshot.engine is Engine.CALICO else find_dead_additive_rules
     return tuple(dead for dead in (*find(snapshot), *snapshot.ignored) if not is_probe_policy(dead.rule))
 

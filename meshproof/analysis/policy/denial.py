@@ -33,7 +33,7 @@ _ACCOUNT_LABEL_KEYS = ('"serviceAccounts"', '"serviceAccountSelector"', "pcsa.")
 
 
 def relevant_gaps(policies: Policies, parts: Sequence[str] = (*_LABEL_PARTS, *_RULE_PARTS)) -> list[Gap]:
-    """Return the gaps in some parts that can hide a denial."""
+    """Return the gaps in `parts` of the policy facts. ServiceAccount gaps count only if a policy needs them."""
     gaps = policies.gaps_in(*parts)
     return [gap for gap in gaps if gap.parts != ("accounts",) or _uses_account_labels(policies)]
 
@@ -45,7 +45,7 @@ def _uses_account_labels(policies: Policies) -> bool:
 
 @dataclass(frozen=True)
 class Denial:
-    """The end of a flow at which policy certainly denies it."""
+    """A flow that policy certainly denies, with the direction (egress or ingress) and the decision that denies it."""
 
     flow: Flow
     direction: Direction
@@ -58,7 +58,7 @@ class Denial:
 
 
 class DenialFinder:
-    """Evaluates flows between the endpoints of `snapshot`. The gaps of `policies` say what it lacks."""
+    """Finds the flows that policy certainly denies. What was not read or is not modelled never counts as a denial."""
 
     def __init__(self, plan: Plan, policies: Policies, snapshot: PolicySnapshot) -> None:
         self._plan = plan
@@ -69,7 +69,7 @@ class DenialFinder:
         self._cached_chains = cache(self._build_exact_chains)
 
     def find(self, flow: Flow, directions: Iterable[Direction]) -> Denial | None:
-        """Return the denial in the first of the directions that has one, whatever is unknown about the other."""
+        """Return a flow's denial in the first of `directions` in which policy certainly denies it, or None."""
         for direction in directions:
             if flow.subject(direction).kind is not EndpointKind.POD:
                 continue

@@ -12,7 +12,7 @@ from meshproof.analysis.policy.model import PolicySnapshot
 
 
 def for_queries(snapshot: PolicySnapshot, names: Collection[str]) -> PolicySnapshot:
-    """Return the snapshot without the ports of egress rules whose DNS rules allow none of the names."""
+    """Return the snapshot as it applies to DNS queries for `names`: without the egress ports that refuse them all."""
     policies = (
         replace(policy, specs=tuple(_narrow_spec(spec, names) for spec in policy.specs)) for policy in snapshot.policies
     )

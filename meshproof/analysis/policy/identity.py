@@ -64,7 +64,7 @@ class Identities:
         self._pods: dict[int, tuple[Endpoint, Mapping[str, str]]] = {}
 
     def peer_labels(self, endpoint: Endpoint, subject: Endpoint, family: int = 4) -> Mapping[str, str]:
-        """Return the labels of an endpoint as seen from the node of `subject`."""
+        """Return an endpoint's identity labels as the node of `subject` sees it: pod, host, remote-node or world."""
         reserved = _WORLD_LABELS[family]
         if endpoint.kind is EndpointKind.POD and not self.is_external(endpoint, subject):
             return self.pod_labels(endpoint)
@@ -78,12 +78,12 @@ class Identities:
         return endpoint.kind is EndpointKind.EXTERNAL or (unmeshed and endpoint.cluster != subject.cluster)
 
     def is_visible(self, key: str, cluster: str) -> bool:
-        """Return whether selectors can see a label of a cluster's pods."""
+        """Return whether policy selectors can match a label key in a cluster. Cilium ignores some keys."""
         snapshot = self._snapshot
         return snapshot.engine is not Engine.CILIUM or is_identity_label(key, snapshot.options_of(cluster).label_filter)
 
     def pod_labels(self, pod: Endpoint) -> Mapping[str, str]:
-        """Return the labels of a pod, which are the same on every node."""
+        """Return a pod's identity labels: its own, and those for its namespace, service account and cluster."""
         cached = self._pods.get(id(pod))
         if cached is None or cached[0] is not pod:
             cached = self._pods[id(pod)] = (pod, self._labels(pod))

@@ -60,7 +60,7 @@ _PeerScope: TypeAlias = Callable[[Mapping[str, Any]], Selector]
 
 
 def to_cluster_spec(policy: Policy) -> Mapping[str, Any]:
-    """Return the v1alpha2 `spec` of a policy of the `TIERED_KINDS`. Raises KeyError or ValueError if it is invalid."""
+    """Return an Admin or Baseline policy's `spec` in ClusterNetworkPolicy form; KeyError or ValueError if invalid."""
     spec = policy.specs[0]
     if policy.kind is PolicyKind.CLUSTER_NETWORK_POLICY:
         return spec
@@ -121,7 +121,7 @@ class ClusterPolicies:
         self.ties = list(_find_ties(self.specs))
 
     def decide(self, tier: str, matcher: RuleMatcher, flow: Flow, direction: Direction) -> DirectionDecision | None:
-        """Return the decision of a tier; None on Pass or without a match."""
+        """Return the decision of the Admin or Baseline tier on a flow; None if no rule matches, or a Pass rule does."""
         rule = matcher.first_match(self.rules(tier, flow.subject(direction), direction), flow, direction)
         return None if rule is None or rule.passes else DirectionDecision(not rule.deny, rule.path)
 
@@ -132,7 +132,7 @@ class ClusterPolicies:
                 yield from (rule for rule in spec.rules if rule.direction is direction)
 
     def unresolved(self, matcher: RuleMatcher, flow: Flow, direction: Direction) -> str:
-        """Name a tie, or a rule with `nodes` or `domainNames`, that may change the decision; "" if there is none."""
+        """Name a priority tie, or a `nodes` or `domainNames` rule, that may change a flow's decision; "" if none."""
         pod = flow.subject(direction)
         rules = (rule for tier in (ADMIN, BASELINE) for rule in self.rules(tier, pod, direction))
         rule = matcher.first_unresolved(rules, flow, direction)
@@ -149,7 +149,7 @@ class ClusterPolicies:
 
 
 def _find_ties(specs: Sequence[ParsedSpec]) -> Iterator[tuple[ParsedSpec, ParsedSpec, Direction]]:
-    """Yield the pairs with the same priority that may select the same pod and have different actions."""
+    """Yield (spec, spec, direction) for policies of equal priority that may select one pod and differ in action."""
     for first, second in combinations(specs, 2):
         tied = (first.tier, first.priority) == (second.tier, second.priority)
         for direction in Direction if tied and not find_conflict((*first.subject, *second.subject)) else ():
@@ -162,7 +162,7 @@ def _find_ties(specs: Sequence[ParsedSpec]) -> Iterator[tuple[ParsedSpec, Parsed
 
 
 def parse_cluster_policy(policy: Policy, cluster: str, *, cilium: EngineOptions | None = None) -> ParsedSpec:
-    """Parse a policy of one of the `TIERED_KINDS`. Raises KeyError or ValueError if it is invalid.
+    """Parse a ClusterNetworkPolicy or (Baseline)AdminNetworkPolicy. Raises KeyError or ValueError if it is invalid.
 
     With the options of a cluster that runs Cilium, peers can be in other clusters (pkg/k8s/cluster_network_policy.go
     of Cilium 1.20): `namespaces` always, and `pods` if it names a cluster or the local one is not the default.
@@ -243,7 +243,7 @@ class KubernetesEngine:
         self.invalid_policies += self.cluster_policies.invalid_policies
 
     def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
-        """Evaluate egress at the source or ingress at the target."""
+        """Return whether policy allows a flow's egress at its source or ingress at its target, and by which rule."""
         pod, peer = (flow.target, flow.source) if direction is Direction.INGRESS else (flow.source, flow.target)
         if pod.kind is not EndpointKind.POD:
             return DirectionDecision(True, "not-policed")

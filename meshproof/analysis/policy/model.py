@@ -159,7 +159,7 @@ class Policy:
 
 @dataclass(frozen=True)
 class UnmodelledPolicy:
-    """A policy that a cluster may enforce and the evaluator does not model. `reason` follows its kind and name."""
+    """A policy that a cluster may enforce and the evaluator does not model. `reason` says why, as a verb phrase."""
 
     cluster: str
     kind: str
@@ -335,7 +335,7 @@ class Flow:
         return address
 
     def subject(self, direction: Direction) -> Endpoint:
-        """Return the endpoint whose policies decide a direction."""
+        """Return the endpoint whose policies decide this flow: the target for ingress, the source for egress."""
         return self.target if direction is Direction.INGRESS else self.source
 
 
@@ -384,7 +384,7 @@ class PolicyDecision:
 
     @property
     def decider(self) -> str:
-        """The egress decider if egress is denied, else the ingress decider."""
+        """The rule or default that decides the flow: that of egress if egress is denied, else that of ingress."""
         return self.egress.decider if not self.egress.allowed else self.ingress.decider
 
 

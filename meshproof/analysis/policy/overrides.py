@@ -30,7 +30,7 @@ def overridden_rules(view: ClusterView, pod: Endpoint, path: str) -> Iterator[tu
 
 
 def _not_before(own: CalicoPolicy, ordered: list[CalicoPolicy]) -> list[CalicoPolicy]:
-    """Include the policies of the same order, because Calico's releases break ties differently."""
+    """Return the policies that Calico may evaluate after `own`: the later ones, and all of its tier and order."""
     ranks = [(policy.tier, policy.order) for policy in ordered]
     return ordered[ranks.index((own.tier, own.order)) :]
 

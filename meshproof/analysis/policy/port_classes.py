@@ -18,7 +18,7 @@ _PORT_KEYS = {"port", "endPort", "ports", "notPorts", "number", "start", "end", 
 
 
 def partition_ports(snapshot: PolicySnapshot, extra_ports: Iterable[int] = ()) -> tuple[PortInterval, ...]:
-    """Return the sorted ranges that partition 1-65535. Each port in `extra_ports` gets a range of its own."""
+    """Split ports 1-65535 into sorted ranges that all policies treat alike. Each of `extra_ports` is its own range."""
     ranges = {(port, port) for port in extra_ports}
     ranges |= {(number, number) for endpoint in snapshot.endpoints for _, _, number in endpoint.ports}
     ranges |= {(number, number) for service in snapshot.services for *_, number in service.backends}
@@ -35,7 +35,7 @@ def partition_ports(snapshot: PolicySnapshot, extra_ports: Iterable[int] = ()) -
 
 
 def _referenced_ports(value: Any, key: str) -> Iterator[PortInterval]:
-    """Yield every port and port range in a spec of any kind. False positives only add boundaries."""
+    """Yield (first, last) for every port and port range in a policy spec, and possibly for other numbers."""
     if isinstance(value, Mapping):
         if "port" in value and value.get("endPort") is not None:
             yield from _parse_range(f"{value['port']}:{value['endPort']}")

@@ -15,7 +15,7 @@ DEFAULT_TIER_PREFIX = "default."
 
 
 def is_probe_policy(path: str) -> bool:
-    """Return whether a path is that of such a policy or of one of its rules: "np/meshproof/meshproof-probes"."""
+    """Return whether a policy or rule path ("np/meshproof/meshproof-probes") names a policy of `meshproof rbac`."""
     match path.split("/"):
         case [_kind, _namespace, name, *_rule]:
             return name.removeprefix(DEFAULT_TIER_PREFIX).startswith((PROBES, TIMER))
@@ -27,5 +27,5 @@ UNDECLARED_PORT = 5432
 
 
 def undeclared_port(policy: PolicyPlan) -> int:
-    """Return the first port from `UNDECLARED_PORT` on that the intent does not list."""
+    """Return the first port from `UNDECLARED_PORT` on that no entry of `policy.allow` lists."""
     return next(port for port in count(UNDECLARED_PORT) if all(port not in flow.ports for flow in policy.allow))

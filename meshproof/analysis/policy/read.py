@@ -166,7 +166,7 @@ def snapshot_of(policies: Policies, plan: Plan) -> PolicySnapshot:
 
 
 def _running_engine(policies: Policies, plan: Plan) -> Engine:
-    """Return the only engine with agents, if every cluster has them. Otherwise assume the API's semantics."""
+    """Return the policy engine whose agents, and no others, run in every cluster; otherwise `Engine.KUBERNETES`."""
     agents = {
         (pod.region, AGENTS[value])
         for pod in policies.endpoints
@@ -188,7 +188,7 @@ def _of_other_engines(objects: Iterable[ApiObject]) -> Iterator[UnmodelledPolicy
 
 
 def rejection_of(policy: Mapping[str, Any]) -> str:
-    """Return the error in a policy's conditions or, with Cilium before 1.15, in the status of a node."""
+    """Return the error with which the CNI rejected a policy object, from its `status`; "" if there is none."""
     status = policy.get("status") or {}
     failed = (
         condition.get("message") or f"{condition['type']} is False"
@@ -299,7 +299,7 @@ def _network_set(resource: ApiObject) -> NetworkSet:
 
 
 def _services(policies: Policies) -> Iterator[Service]:
-    """Yield the Services, with backends, of the clusters in which a rule refers to one, and those for `dns_labels`."""
+    """Yield the Services, with backends, that evaluation needs: all where a rule refers to one, and DNS Services."""
     regions = {policy.region for policy in policies.objects if any(key in policy.document for key in SERVICE_KEYS)}
     pods = grouped(((pod.region, pod.namespace), pod) for pod in policies.endpoints)
     for service in policies.services:

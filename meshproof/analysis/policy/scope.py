@@ -145,7 +145,7 @@ def _planned_subjects(fleet: Fleet) -> Iterator[Endpoint]:
 
 
 def _applicable_objects(facts: Policies, fleet: Fleet, planned: Sequence[Endpoint]) -> tuple[PolicyObject, ...]:
-    """Omit the policies that select no subject. One that the evaluator cannot parse may select any."""
+    """Return the policy objects, except the policies that are known to select no observed or `planned` pod or host."""
     pending = planned[0].address  # a snapshot omits pods without an address
     pods = tuple(replace(pod, address=pod.address or pending) for pod in facts.endpoints)
     snapshot = snapshot_of(replace(facts, endpoints=pods), fleet.plan)
@@ -169,7 +169,7 @@ def _policy_key(item: PolicyObject) -> Hashable:
 
 
 def _is_meant_for_subjects(policy: Policy, fleet: Fleet) -> bool:
-    """Return whether a policy is for test pods or nodes, or names a role's label, so that a mistake in it is found."""
+    """Return whether a policy seems meant for test pods, nodes or a role, even if a mistake makes it select none."""
     intent = intent_of(fleet.plan)
     text = json.dumps([spec.get(field) for spec in policy.specs for field in _SUBJECT_FIELDS])
     words = set(_WORD.findall(text))
@@ -183,7 +183,7 @@ def _is_meant_for_subjects(policy: Policy, fleet: Fleet) -> bool:
 
 
 def _with_peers(facts: Policies, plan: Plan, subjects: Sequence[PolicyEndpoint]) -> Policies:
-    """Keep the subjects, and the pods, network sets and Services to which the policies refer."""
+    """Return the facts with only the pods in `subjects`, and the pods, network sets and Services that policies use."""
     workloads = _one_per(facts.endpoints, _workload)
     snapshot = snapshot_of(replace(facts, endpoints=workloads), plan)
     selectors = [selector for spec in _selectors(snapshot) for selector in (spec.subject, *spec.peers)]
@@ -218,7 +218,7 @@ def _host(pod: PolicyEndpoint) -> Hashable:
 def _representatives(
     snapshot: PolicySnapshot, selectors: Sequence[Matcher], subjects: Iterable[PolicyEndpoint], words: set[str]
 ) -> set[tuple[str, str, str]]:
-    """Return (region, namespace, name) of one pod of each class that the selectors and named ports tell apart."""
+    """Return (region, namespace, name) of one pod per group with the same matching selectors and named ports."""
     known = {(pod.region, pod.namespace, pod.name) for pod in subjects}
     classes: dict[Hashable, tuple[str, str, str]] = {}
     for pod in snapshot.endpoints:
@@ -293,7 +293,7 @@ def _scopes(read: Policies, kept: Policies, namespaces: set[tuple[str, str]]) ->
 
 
 def _widened_gaps(policies: Policies, scopes: Iterable[PolicyScope]) -> Iterator[Gap]:
-    """Yield the gaps, extended to policy objects where an omitted policy may select a pod that was not read."""
+    """Yield the facts' gaps. Where policies were omitted, a gap in pods or labels is also one in the policy objects."""
     regions = {scope.region for scope in scopes if scope.omitted_objects}
     unread = set(policies.gaps_in("endpoints", "namespaces", "accounts", "services")) - set(policies.gaps_in("objects"))
     for gap in policies.gaps:

@@ -17,7 +17,7 @@ LAST_PORT = 65535
 
 @dataclass(frozen=True)
 class IntervalSet:
-    """Sorted, inclusive, non-adjacent intervals. Use `of` to normalize arbitrary intervals."""
+    """A set of integers, as sorted, inclusive, non-adjacent intervals. Use `of` to build one from any intervals."""
 
     intervals: tuple[tuple[int, int], ...] = ()
 
@@ -85,7 +85,7 @@ def ipv4_set(cidrs: Iterable[str | IPv4Network]) -> IntervalSet:
 
 
 def dual_stack_set(cidrs: Iterable[str | IpAddress | IPv4Network | IPv6Network]) -> IntervalSet:
-    """Return the addresses in CIDRs of both families, numbered as in `ALL_IPV4` and `ALL_IPV6`.
+    """Return the addresses in IPv4 and IPv6 CIDRs as one set of integers, in which IPv6 comes after IPv4.
 
     Raises:
         ValueError: a CIDR is invalid.
@@ -98,12 +98,12 @@ def dual_stack_set(cidrs: Iterable[str | IpAddress | IPv4Network | IPv6Network])
 
 
 def address_number(address: IpAddress) -> int:
-    """Return the member of a dual-stack set that represents an address."""
+    """Return an IP address as an integer. IPv6 addresses are offset by 2**32, so that they follow those of IPv4."""
     return int(address) + (_IPV6_OFFSET if isinstance(address, IPv6Address) else 0)
 
 
 def address_at(number: int) -> IPv4Address | IPv6Address:
-    """Return the address that a member of a dual-stack set represents."""
+    """Return the IPv4 or IPv6 address for an integer from `address_number`."""
     return IPv4Address(number) if number < _IPV6_OFFSET else IPv6Address(number - _IPV6_OFFSET)
 
 

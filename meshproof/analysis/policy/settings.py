@@ -92,7 +92,7 @@ _CALICO_RELEASES = {
 
 
 def read_options(settings: Mapping[str, str], common: EngineOptions) -> EngineOptions:
-    """Return the options of a cluster with these settings. `common` has the mesh-wide ones."""
+    """Return a cluster's policy engine options: the mesh-wide `common` ones, overridden by its CNI's `settings`."""
     values = {key: _normalize(value) for key, value in settings.items()}
     version = _version(settings)
     local_by_default = values.get("policy-default-local-cluster") or str(not version or version >= (1, 19)).lower()
@@ -111,7 +111,7 @@ def read_options(settings: Mapping[str, str], common: EngineOptions) -> EngineOp
 
 
 def why_unenforced(snapshot: PolicySnapshot, pod: Endpoint) -> str:
-    """Return the setting with which Cilium lets all traffic of a pod pass, or ""."""
+    """Describe the Cilium setting, such as audit mode, that turns off policy enforcement for a pod; "" if none does."""
     options = snapshot.options_of(pod.cluster)
     if options.enforcement_mode == "never":
         return "Cilium runs with enable-policy=never"
@@ -204,7 +204,7 @@ def _calico_kinds(snapshot: PolicySnapshot, cluster: str) -> set[PolicyKind]:
 
 
 def unsupported_by_calico(spec: Mapping[str, Any]) -> Iterator[FieldPath]:
-    """Yield the paths, relative to `spec`, of the fields that Calico does not implement."""
+    """Yield the paths of the fields in an Admin or Baseline policy's `spec` that Calico does not implement."""
     for direction in ("ingress", "egress"):
         for number, rule in enumerate(spec.get(direction) or ()):
             for key, field in (("to", "nodes"), ("to", "domainNames"), ("ports", "namedPort")):

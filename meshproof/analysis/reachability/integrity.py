@@ -27,7 +27,7 @@ class Rewrite(str, Enum):
 
 
 def rewrites(sample: ThroughputSample) -> list[Rewrite]:
-    """Return the differences between what both ends offered and what they got; none if that is unknown."""
+    """Return the changes that the path made to a transfer's TCP handshake (MSS, options); none if that is unknown."""
     sender, receiver = sample.sender, sample.receiver
     if not (sender and receiver):
         return []
@@ -43,7 +43,7 @@ def rewrites(sample: ThroughputSample) -> list[Rewrite]:
 
 
 def window_limit(sample: ThroughputSample) -> float:
-    """Return the most bytes per second that a rewritten window scale allows; infinite without one.
+    """Return the highest rate (bytes/s) of a transfer whose window scale the path changed; infinite if it did not.
 
     That is one window for each round trip (RFC 7323, 1.1), which a short transfer cannot tell from slow start.
     """
@@ -77,7 +77,7 @@ def corrupting_places(comparisons: Sequence[PayloadComparison]) -> Iterator[Find
 
 
 def corruption_finding(subject: str, *, changed: int, compared: int, layer: Layer | None = None) -> Finding:
-    """Return the finding for corrupted bytes. One is enough: neither load nor loss changes what TCP delivers."""
+    """Return the finding that `changed` of `compared` payload bytes arrived corrupted over TCP."""
     return Finding(
         subject,
         "the bytes that were sent",
@@ -92,5 +92,5 @@ def corruption_finding(subject: str, *, changed: int, compared: int, layer: Laye
 
 
 def describe_compared(size: int) -> str:
-    """Return a suffix for `measured`, with the bytes that the receivers compared."""
+    """Return a suffix for a verdict's measurement: how much payload (`size` bytes) the receivers checked, if any."""
     return f"; {format_megabytes(size)} compared at the receiver" if size else "; the payload was not compared"

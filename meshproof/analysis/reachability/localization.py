@@ -31,7 +31,7 @@ _CONFIDENCE = 0.95
 
 @dataclass(frozen=True)
 class Place:
-    """A node ("NODE"), a direction ("A -> B") or a link ("A <-> B"); an end is a node, a region or a set of them.
+    """A node ("NODE"), direction ("A -> B") or link ("A <-> B") that explains failed probes. An end can be a region.
 
     Attributes:
         pairs: the failing cells that it explains, and no earlier place does.
@@ -45,7 +45,7 @@ class Place:
 
 
 def count_cells(counts: Iterable[tuple[NodePair, int, int]]) -> Cells:
-    """Add up (pair, failures, trials). Pairs without a trial are left out."""
+    """Sum (node pair, failures, trials) into (failures, trials) by node pair. Pairs without a trial are left out."""
     cells: dict[NodePair, tuple[int, int]] = {}
     for pair, failures, trials in counts:
         if trials:
@@ -55,7 +55,7 @@ def count_cells(counts: Iterable[tuple[NodePair, int, int]]) -> Cells:
 
 
 def localize(cells: Cells, limit: float = 0.0, *, directed: bool = True) -> list[Place]:
-    """Return the places whose failure rate significantly exceeds `limit`, the one that explains most first.
+    """Return the nodes, links and directions whose failure rate significantly exceeds `limit`, the largest first.
 
     Args:
         cells: the observations. Pairs that were not observed count neither for nor against a place.
@@ -95,7 +95,7 @@ def localize(cells: Cells, limit: float = 0.0, *, directed: bool = True) -> list
 
 
 def localize_connections(cells: Cells, limit: float = 0.0) -> list[Place]:
-    """Localize round trips whose outcome can depend on the end that connects, as with NAT or a stateful firewall.
+    """Return the nodes, links and directions that explain failed connections, which may fail from one end only.
 
     Links and nodes come first. A direction, from the client to the server, explains what fails in only one.
     """
@@ -105,7 +105,7 @@ def localize_connections(cells: Cells, limit: float = 0.0) -> list[Place]:
 
 
 def _places(pair: NodePair, *, directed: bool) -> Iterator[str]:
-    """Yield names for the nodes, links and directions that a pair crosses, or "": in twos, the most specific first."""
+    """Yield the names of the nodes, links and directions on a node pair's path, two per rank, most specific first."""
     source, target = qualify_name(pair.source), qualify_name(pair.target)
     here, there = map(RegionRef, pair.regions)
     remote = here != there
@@ -129,7 +129,7 @@ def _places(pair: NodePair, *, directed: bool) -> Iterator[str]:
 
 
 def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Finding], list[str]]:
-    """Return (violations, remarks). A target is named if it fails for all its clients, and otherwise the client.
+    """Return (violations, remarks) for sampled Service and DNS requests, naming the failing target or client node.
 
     The positive control is a response to the same kind of request in the same region, from any node or replica.
     """
@@ -190,7 +190,7 @@ def _is_about_target(finding: Finding) -> bool:
 
 
 def describe_samples(samples: Iterable[ServiceSample]) -> str:
-    """Return a suffix for `measured`, with the failure rate that the smallest sample rules out, or ""."""
+    """Return a suffix for a verdict's measurement, with the 95 % upper bound of the paths' failure rates; or ""."""
     counts = [(sample.failures, sample.trials) for sample in samples if sample.failures < sample.trials]
     bound = max((upper_bound(*count, _CONFIDENCE) for count in set(counts)), default=0)
     return f"; below {bound:.0%} failures on each of {len(counts)} paths" if counts else ""

@@ -103,7 +103,7 @@ class Tally:
 
 @dataclass(frozen=True)
 class _Hint:
-    """The fields of a `Finding` that follow from comparing probes."""
+    """The likely cause of failed probes and the next thing to check, for a `Finding`."""
 
     cause: str | None = None
     next_check: str = ""
@@ -137,7 +137,7 @@ class MatrixView:
         )
 
     def tally(self, protocol: ProbeProtocol, scope: ProbeScope) -> Tally:
-        """Sort the probes of a protocol and scope into failed and inconclusive ones."""
+        """Return the probes of a protocol and scope, with the failures split into conclusive and inconclusive."""
         probes = self._matrix.select(scope, protocol)
         failed = [probe for probe in probes.lost if self.is_conclusive(probe)]
         inconclusive = [probe for probe in probes.lost if not self.is_conclusive(probe)]
@@ -264,13 +264,13 @@ class MatrixView:
         return f" (sampled: all node pairs, {format_share(len(probed), pods * (pods - 1))} of pod pairs)"
 
     def sampling_remarks(self) -> list[str]:
-        """Return a remark about sampling, which only a met verdict would otherwise mention."""
+        """Return a remark that not every pod pair was probed; none for a full matrix."""
         if not self._matrix.sampling:
             return []
         return [f"not every pod pair was probed{self.sample_note}: a fault of a single pair may go undetected"]
 
     def sampling_gaps(self, tally: Tally, plan: Plan) -> list[Finding]:
-        """Return gaps for the node pairs in scope that the sample omits."""
+        """Return a gap for each node that did not probe all the nodes that the sample must cover; none if unsampled."""
         if not self._matrix.sampling:
             return []
         planned = {region.name for region in plan.regions}
@@ -300,7 +300,7 @@ class MatrixView:
         ]
 
     def agent_gaps(self) -> list[Finding]:
-        """Return gaps for pod agents without a positive control, unless all their probes succeeded."""
+        """Return a gap for each probe pod whose agent failed its self-check, unless all its probes succeeded."""
         if all(self._healthy):
             return []
         agents = {agent.endpoint: agent for agent in self._matrix.agents}
@@ -382,7 +382,7 @@ class MatrixView:
         return {node for nodes in ends if len(nodes) > 1 for node in nodes}
 
     def _region_without_traffic(self, pairs: Sequence[Pair]) -> str:
-        """Return a region with several pods, none of which reaches another pod, if the pairs have an end in it."""
+        """Return a region at an end of the pod pairs whose pods have no working TCP connection at all; or ""."""
         regions = {self.regions[end] for pair in pairs for end in pair}
         return min(regions & self._regions_without_traffic, default="")
 

@@ -52,7 +52,7 @@ def _links(first: Sequence[NodeKey], second: Sequence[NodeKey], peers: int) -> I
 
 
 def affordable_pairs(nodes: Iterable[NodeKey], limit: float) -> list[NodePair]:
-    """Return the plan with the most peers that has at most `limit` pairs; nothing if one peer needs more."""
+    """Return the node pairs to probe, with as many peers per node as fit in `limit` pairs; none if one is too many."""
     nodes = list(nodes)
     plans = (plan_pairs(nodes, peers) for peers in range(MAX_PEERS, 0, -1))
     return next((pairs for pairs in plans if len(pairs) <= limit), [])
@@ -71,13 +71,13 @@ def unmeasured_regions(plan: Plan, pairs: Iterable[NodePair]) -> list[Finding]:
 
 
 def unanswered(plan: Plan, answered: Mapping[NodePair, bool], observed: str) -> list[Finding]:
-    """Return gaps for the paths that do not work at all, or were not probed. Other requirements evaluate those."""
+    """Return gaps for the paths on which no probe was answered, and for the region pairs that were not probed."""
     places = localize({pair: (not works, 1) for pair, works in answered.items()})
     return [Finding(place.name, "a working path", observed) for place in places] + unmeasured_regions(plan, answered)
 
 
 def in_underlay(place: Place, cells: Cells, limit: float) -> bool:
-    """Return whether the place's pairs also fail in the host network, as far as `cells` has them."""
+    """Return whether the node pairs of a faulty place also fail above the rate `limit` in the host network."""
     hosts = [cells[host] for pair in place.pairs if (host := replace(pair, on_host=True)) in cells]
     return sum(failures for failures, _ in hosts) > limit * sum(trials for _, trials in hosts)
 
@@ -88,7 +88,7 @@ def path_layer(underlay: bool) -> Layer | None:
 
 
 def throughput_limits(budgets: Budgets, samples: Iterable[ThroughputSample]) -> dict[NodePair, float]:
-    """Return each pair's minimum in bytes per second. Its peers have the same source and target region.
+    """Return each node pair's minimum throughput (bytes/s): the budget, or a share of its region pair's median.
 
     Within a region only the budget applies: there, the speed of the CPUs decides.
     """
@@ -114,7 +114,7 @@ def delayed_pairs(budgets: Budgets, samples: Sequence[RttSample]) -> list[NodePa
 
 
 def exchange_rtt_limits(budgets: Budgets, exchanges: Iterable[PayloadExchange]) -> dict[PayloadExchange, float]:
-    """Return the limit in microseconds, relative to its peers, of each exchange that has an RTT across a link."""
+    """Return the RTT limit (microseconds) of each timed exchange between two nodes, from others of its region pair."""
     remote = (exchange for exchange in exchanges if exchange.pair.source != exchange.pair.target)
     timed = [exchange for exchange in remote if exchange.attempts[0].sent]
     limits = rtt_limits(budgets, (RttSample(exchange.pair, (exchange.rtt_us,)) for exchange in timed))
@@ -128,7 +128,7 @@ def delayed_exchanges(budgets: Budgets, limits: Mapping[PayloadExchange, float])
 
 
 def rtt_limits(budgets: Budgets, samples: Iterable[RttSample]) -> dict[tuple[str, str], float]:
-    """Return the RTT limit in microseconds by (source, target) region, from the lower quartile of the medians."""
+    """Return the RTT limit (microseconds) by region pair: the lower quartile of the samples' medians, plus a margin."""
     medians = grouped((sample.pair.regions, median(sample.microseconds)) for sample in samples)
     references = {regions: percentile(values, 25) for regions, values in medians.items()}
     spread = to_microseconds(budgets.rtt_spread)
@@ -136,5 +136,5 @@ def rtt_limits(budgets: Budgets, samples: Iterable[RttSample]) -> dict[tuple[str
 
 
 def to_microseconds(time: timedelta) -> float:
-    """Convert a duration to the unit of the latency samples."""
+    """Return a duration in microseconds, the unit of the latency samples."""
     return time / timedelta(microseconds=1)

@@ -59,7 +59,7 @@ def undecided_followers(results: Sequence[ServicePropagation]) -> list[Finding]:
 
 
 def describe_propagation(results: Sequence[ServicePropagation], what: str) -> str:
-    """Return a suffix for `measured`, with the seconds until `what`, a plural noun, knew a new Service."""
+    """Return a suffix for a verdict's measurement: how soon `what` (such as "nodes") learned of a new Service."""
     seconds = [result.seconds for result in results if not result.failure]
     if not seconds:
         return f"; not tested whether {what} learn a new Service"

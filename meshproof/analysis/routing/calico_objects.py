@@ -30,7 +30,7 @@ _MODES = {"always": "Always", "cross-subnet": "CrossSubnet"}
 
 
 def remote_pool_spec(cidr: IPv4Network, encapsulation: str, mode: str = "always") -> Spec:
-    """Return the spec of the IPPool for another cluster's CIDR. The arguments are those of `AddressPool`."""
+    """Return the spec of a disabled IPPool for another cluster's CIDR, with this encapsulation and without SNAT."""
     tunnel = {f"{encapsulation}Mode": _MODES[mode]} if encapsulation in ("ipip", "vxlan") else {}
     return {"cidr": str(cidr), "ipipMode": "Never", **tunnel, "natOutgoing": False, "disabled": True}
 
@@ -52,7 +52,7 @@ def reflector_label(region: RegionPlan) -> tuple[str, str]:
 
 
 def label_selector(region: RegionPlan) -> str:
-    """Return Calico's selector for `reflector_label`."""
+    """Return the Calico selector that matches a region's route reflectors by their label."""
     return "{} == '{}'".format(*reflector_label(region))
 
 
@@ -97,7 +97,7 @@ def _resource(cluster: MeshIdentity | AddressPool, kind: str) -> str:
 def as_number_advice(
     plan: Plan, identity: MeshIdentity, configuration: MeshConfiguration, inventory: Inventory
 ) -> Advice:
-    """Return the advice for a cluster without its planned ASN. It is a fix only if no peer can need the present one.
+    """Return advice for a cluster without its planned ASN: a fix if changing it is safe, otherwise what to check.
 
     A peer refuses a session with another ASN than it has configured (RFC 4271, 6.2).
     """
@@ -127,7 +127,7 @@ def as_number_advice(
 
 
 def _require_peers(identity: MeshIdentity, configuration: MeshConfiguration) -> Precondition:
-    """Return the precondition that a cluster has the BGPPeers that were read. A new one can depend on its ASN."""
+    """Return the precondition that a cluster still has exactly the BGPPeers that the run observed."""
     names = sorted({peering.name for peering in configuration.peerings if peering.region == identity.region})
     arguments = "get", _resource(identity, "BGPPeer"), "-o", "jsonpath={.items[*].metadata.name}"
     return Precondition(Kubectl(identity.region, arguments), " ".join(names))
@@ -154,7 +154,7 @@ def _dependent_peers(plan: Plan, identity: MeshIdentity, configuration: MeshConf
 
 
 def _is_within_mesh(plan: Plan, peering: BgpPeering, configuration: MeshConfiguration) -> bool:
-    """Return whether the other end of a BGPPeer is a Calico node, whose own configuration was therefore examined."""
+    """Return whether the other end of a BGPPeer is a Calico node of the mesh, and not, for example, a router."""
     if peering.peer_selector:
         return peering.as_number is None
     for other in plan.others(peering.region):
@@ -208,7 +208,7 @@ def _has_planned_services(region: RegionPlan, inventory: Inventory) -> bool:
 
 
 def tunnel_sources_fix(identity: MeshIdentity, missing: Sequence[IPv4Network]) -> Fix:
-    """Return the fix for a cluster whose Felix drops tunnel packets from some subnets. It keeps the other subnets."""
+    """Return the fix that adds the `missing` subnets to Felix's `externalNodesList`, so it accepts their tunnels."""
     listed = format_list(missing, limit=len(missing))
     text = f"Add {listed} to `externalNodesList` in FelixConfiguration/default of {identity.region}."
     if "externalNodesList" in identity.incomplete_fields:

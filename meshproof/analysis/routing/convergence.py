@@ -18,7 +18,7 @@ from meshproof.model.verdict import Finding, Verdict, conclude
 
 @dataclass(frozen=True)
 class ExpectedChange:
-    """An addition or removal on which all observers must converge, or an invariant. Times are monotonic seconds.
+    """An addition or removal that all observers must see within a budget, or an object that must stay present.
 
     Attributes:
         subject: the affected object; matches `Sample.subject`.
@@ -66,7 +66,7 @@ class Sample:
 
 @dataclass(frozen=True)
 class ConvergenceHistory:
-    """The changes and samples of one check. `remarks` are copied to the verdict."""
+    """The changes that a convergence check made, and the samples that it polled. `remarks` go to the verdict."""
 
     changes: tuple[ExpectedChange, ...]
     samples: tuple[Sample, ...]
@@ -76,7 +76,7 @@ class ConvergenceHistory:
 
 @dataclass(frozen=True)
 class TimelineEntry:
-    """The convergence of one observer on one change.
+    """How long one observer took to see one change, as a row of a convergence timeline.
 
     Attributes:
         at: seconds since the first change.
@@ -176,7 +176,7 @@ def check_convergence(expected: str, history: ConvergenceHistory) -> Verdict:
 
 
 def _node_of(observer: str) -> str:
-    """Return the node of a probe pod. The pod's name differs in every run, so no waiver could match it."""
+    """Return the node that an observer's name refers to, or else the name. Unlike a pod name, a waiver can match it."""
     return next((NodeRef(place.region, place.node) for place in locate(observer).places if place.node), observer)
 
 
@@ -192,7 +192,7 @@ def _describe_worst_time(history: ConvergenceHistory) -> str:
 
 
 def _describe_overrun(change: ExpectedChange, conclusive: Sequence[Sample]) -> str | None:
-    """Describe a budget overrun; "" if there was none, None if the samples are inconclusive."""
+    """Describe how a change exceeded its convergence budget; "" if it did not, None if the samples are inconclusive."""
     budget = change.budget.total_seconds()
     stable = _first_stable_sample(conclusive, present=change.appears)
     if stable is not None:
@@ -228,7 +228,7 @@ def _window(series: Mapping[tuple[str, str], list[Sample]], observer: str, chang
 
 
 def _first_stable_sample(samples: Sequence[Sample], *, present: bool) -> Sample | None:
-    """Return the first sample of the final run of matching samples; None if the last sample does not match."""
+    """Return the first sample from which all have the expected `present` value; None if the last one does not."""
     stable = None
     for sample in reversed(samples):
         if sample.present is not present:

@@ -157,12 +157,12 @@ def planned_nodes(plan: Plan, inventory: Inventory) -> list[Node]:
 
 
 def prefix_table(routes: Iterable[Route]) -> PrefixTable[Route]:
-    """Index a node's routes. The default route is omitted because it leads out of the mesh."""
+    """Return a node's routes as a table for longest-prefix lookups, without the default route."""
     return PrefixTable((route.prefix, route) for route in routes if route.prefix.prefixlen)
 
 
 def effective_mode(plan: Plan, pool: AddressPool) -> str:
-    """Return the `encapsulation_mode` that describes how a cluster sends packets to the addresses of one of its pools.
+    """Return an IPPool's effective encapsulation mode: "cross-subnet" is "always" if its owners are in other subnets.
 
     CrossSubnet omits the tunnel only if the next hop is in the sender's subnet. It therefore acts as Always if the
     addresses belong to regions that have no node subnet in common with the pool's.

@@ -132,7 +132,7 @@ class MeshFixes:
         return (*self._unchanged_release(region), *commands) if self._namespace(region) else ()
 
     def _unchanged_release(self, region: str) -> Iterator[Precondition]:
-        """Require the pods that the run saw. The verifier cannot read a release, but a change of it replaces them."""
+        """Yield preconditions that the observed Cilium pods still exist, as a sign of an unchanged Helm release."""
         for app in ("cilium", KVSTORE):
             if pod := self._pod(region, app):
                 yield require_object(region, pod.namespace, f"pod/{pod.name}", exists=True)

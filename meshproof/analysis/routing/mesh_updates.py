@@ -22,7 +22,7 @@ Pair = tuple[str, str]
 
 @dataclass(frozen=True)
 class Explanation:
-    """The likely cause of missing updates.
+    """The likely reason why a Cilium cluster receives no Cluster Mesh updates from another, with advice.
 
     Attributes:
         advice: None if the facts do not narrow the requirement's next check.
@@ -39,7 +39,7 @@ class Explanation:
 
 @dataclass(frozen=True)
 class MeshUpdates:
-    """The facts of the tier `probes` about Cluster Mesh."""
+    """Explains missing Cluster Mesh updates from probe results and API objects, without access to Cilium's agents."""
 
     fleet: Fleet
     inventory: Inventory

@@ -32,7 +32,7 @@ _COMPARE_REFLECTORS = NextCheck(
 
 @dataclass(frozen=True)
 class Peerings:
-    """The BGP topology of a mesh. A fix has no commands if the cluster's configuration was not read."""
+    """Builds fixes for missing route reflectors and BGPPeers. They have no commands for a cluster that was not read."""
 
     plan: Plan
     inventory: Inventory
@@ -64,7 +64,7 @@ class Peerings:
         return database is not None and database.namespace(node.region) in namespaces
 
     def set_up_reflectors(self, region: RegionPlan) -> Advice | None:
-        """Return what a region's `speakers` lack to be its route reflectors; None if they lack nothing.
+        """Return a fix that makes a region's `speakers` route reflectors, or what to check first; None if none is due.
 
         The cluster id comes last, because a node leaves the node-to-node mesh as soon as it has one.
         """
@@ -102,7 +102,7 @@ class Peerings:
         return all(any(peer_covers(peering, *session) for peering in peerings) for session in sessions)
 
     def has_other_reflectors(self, region: RegionPlan) -> bool:
-        """Return whether only nodes that are not the `speakers` have a cluster id. The plan may then be wrong."""
+        """Return whether a region has route reflector cluster ids, but only on other nodes than its planned ones."""
         nodes = (node for node in self.inventory.present_nodes if node.region == region.name)
         actual = set(filter(self._has_cluster_id, nodes))
         return bool(actual) and actual.isdisjoint(self.speakers(region))
@@ -159,7 +159,7 @@ class Peerings:
         return (create_calico_object(identity, "BGPPeer", name, spec, taken),) if identity else ()
 
     def _stale(self, region: RegionPlan, remote: RegionPlan) -> list[BgpPeering]:
-        """Return the BGPPeers for an address in the subnets of `remote` that no node has. A router's is left alone."""
+        """Return a region's BGPPeers to nodes of `remote` whose peer address no node has any longer."""
         addresses = {node.internal_ip for node in self.inventory.registered_nodes}
         return [
             peering
@@ -169,7 +169,7 @@ class Peerings:
         ]
 
     def _password(self, region: RegionPlan, remote: RegionPlan) -> Spec:
-        """Return the BGPPeer field for a TCP MD5 password if the other end has one, with an existing Secret's name."""
+        """Return the `password` field for a new BGPPeer to `remote` if the other end uses one; otherwise {}."""
         addresses = {node.internal_ip for node in self.speakers(region)}
         opposite = [peering for peering in self._of(remote) if peering.peer_ip in addresses and peering.authenticated]
         if not opposite:

@@ -56,7 +56,7 @@ def pool_without_snat(addressing: Addressing, pod: ProbeEndpoint) -> Setting | N
 
 
 def pool_without_tunnel(addressing: Addressing, region: str, prefix: IPv4Network) -> Setting | None:
-    """Return the mode of a region's IPPool for a remote prefix, if it is Never and the owner's pool has a tunnel."""
+    """Return the encapsulation setting of a region's IPPool for a remote prefix, if only the owner's pool tunnels."""
     pools = [pool for pool in addressing.pools if prefix.subnet_of(pool.cidr)]
     owner = next((pool for pool in pools if pool.allocates_to_pods and pool.encapsulation != "none"), None)
     for pool in pools:
@@ -114,7 +114,7 @@ def rule_matches(rule: BgpFilterRule, prefix: IPv4Network) -> bool:
 
 @dataclass
 class RouteSettings:
-    """Compares the settings of a BGP mesh with where its routes are."""
+    """Finds the Calico setting (BGPFilter, IPPool, BGPPeer and so on) that explains a missing or wrong route."""
 
     inventory: Inventory
     addressing: Addressing
@@ -147,7 +147,7 @@ class RouteSettings:
     def _last_sessions(
         self, nodes: Collection[NodeKey], prefix: IPv4Network, origin: str
     ) -> Iterator[tuple[Node, Node]]:
-        """Follow sessions from the nodes towards the origin, and yield (sender, receiver) where the prefix stops.
+        """Yield (sender, receiver) of each session towards `nodes` whose sender has the prefix and receiver lacks it.
 
         Third regions are left out: a filter against transit is not why a direct route is missing.
         """
@@ -218,7 +218,7 @@ class RouteSettings:
         return None
 
     def left_to_felix(self, region: str, affected: Collection[str]) -> Setting | None:
-        """Return the setting `programClusterRoutes` of an `affected` region in which Felix programs the routes."""
+        """Return the setting `programClusterRoutes` of a region if Felix, not BIRD, programs its routes; else None."""
         values = {identity.region: identity.program_cluster_routes for identity in self.configuration.identities}
         if values.get(region) in (None, "Enabled"):
             return None

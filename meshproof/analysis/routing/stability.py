@@ -33,7 +33,7 @@ def changed_within(session: BgpSession, seconds: float) -> bool:
 
 @dataclass
 class SessionWatch:
-    """Counts the restarts in successive readings of one end of a session. `latest` starts as the first reading."""
+    """Counts a BGP session's restarts in successive readings at one end. `latest` starts as the first reading."""
 
     latest: BgpSession
     restarts: int = 0

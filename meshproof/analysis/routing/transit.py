@@ -14,7 +14,7 @@ RegionPair = tuple[str, str]
 
 
 def refuted_questions(plan: Plan, pair: RegionPair, disconnected: Collection[RegionPair]) -> tuple[str, ...]:
-    """Return the questions ("routes", "survival") that two regions refute by exchanging no routes directly."""
+    """Return the questions answered "no" if a region pair is in `disconnected`: "routes", and maybe "survival"."""
     if pair not in disconnected:
         return ()
     regions = {region.name for region in plan.regions}
@@ -31,7 +31,7 @@ def _has_path(pair: RegionPair, regions: set[str], disconnected: Collection[Regi
 
 
 def transit_only(plan: Plan, inventory: Inventory, routing: Routing) -> Iterator[tuple[RegionPair, list[str]]]:
-    """Yield each pair for which all routes, best or not, are from other clusters, with the regions of those.
+    """Yield each (region, remote region) whose routes arrive only through third regions, with those third regions.
 
     A cluster is left out unless the routes of all its border nodes were read.
     """
@@ -44,7 +44,7 @@ def transit_only(plan: Plan, inventory: Inventory, routing: Routing) -> Iterator
 
 
 def _route_sources(plan: Plan, inventory: Inventory, routing: Routing) -> dict[RegionPair, set[str]]:
-    """Return the other regions from which each one learns routes to remote pods. "" is a peer that is no known node."""
+    """Map (region, remote region) to the regions that send it the remote pod routes; "" for an unknown peer."""
     regions = {node.internal_ip: node.region for node in inventory.registered_nodes if node.internal_ip}
     sources: defaultdict[RegionPair, set[str]] = defaultdict(set)
     for route, _ in distinct_rows(routing.routes):

@@ -84,7 +84,7 @@ def _unexpected_intervals(
 
 
 def _final_slowdown(operations: Iterable[Operation], usual: float, until: float) -> str:
-    """Describe the median latency of the last seconds if it is too high without a failover; otherwise return ""."""
+    """Describe the median latency just before `until` if it exceeds twice the `usual` seconds plus a margin; or ""."""
     recent = [op for op in operations if until - STABLE_S <= op.completed <= until]
     last = [_latency(op) for op in recent if not is_error(op)]
     if last and median(last) > 2 * usual + FINAL_EXTRA_LATENCY_S:
@@ -97,7 +97,7 @@ def _describe_latency(seconds: float, usual: float) -> str:
 
 
 def _with_end_times(operations: Sequence[Operation], window: Window, limit: float) -> Iterator[tuple[Operation, float]]:
-    """Yield each operation with the time until which its result counts, which is usually the start of the next.
+    """Yield each SQL operation with the time until which its result is taken to hold, usually the next one's start.
 
     A poll that succeeds counts for its own duration, and only if the previous one failed or exceeded `limit` (s).
     """

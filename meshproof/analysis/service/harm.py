@@ -19,7 +19,7 @@ from meshproof.model.verdict import Finding
 
 
 def describe_harm(plan: Plan, outage: Outage, earlier: Sequence[Outage]) -> str:
-    """Return the worst harm, or "". `earlier` are the preceding outages, whose writes must have survived too."""
+    """Describe an outage's worst harm to the database, or return "". Lost writes of `earlier` outages count too."""
     anomalies, _ = history_findings([*earlier, outage])
     if anomalies:
         return f"a write was lost or data was inconsistent in the outage {outage.name}"

@@ -20,7 +20,7 @@ _NO_HEADROOM = "no fault was injected: the remaining nodes might not carry the l
 
 
 def require_headroom(plan: Plan, loads: Sequence[NodeLoad], mode: OutageMode, regions: Collection[str]) -> Established:
-    """Return the load that an outage of some regions leaves on the other nodes, which are taken to be of equal size.
+    """Verify that the database nodes left by an outage have enough CPU and disk, and return the predicted load.
 
     Raises:
         PreconditionError: it is too high, or a planned node is missing from `loads`.

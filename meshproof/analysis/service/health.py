@@ -41,7 +41,7 @@ LEADER_SKEW = 0.01
 
 @dataclass(frozen=True)
 class Symptom:
-    """A gauge that is 0 on every healthy node.
+    """A CockroachDB gauge that is 0 on every healthy node, with the likely cause of a higher value.
 
     Attributes:
         gauge: its field in `ReplicationCount`.
@@ -96,7 +96,7 @@ def missing_nodes(plan: Plan, database: Database) -> Iterator[Finding]:
 
 
 def check_readiness(replies: Iterable[HealthResponse]) -> Findings:
-    """Check the replies of the health endpoints. A node that drains, or has just died, is still live but fails here."""
+    """Return a violation for each database health endpoint that is silent or fails, and a gap for HTTP 3xx or 4xx."""
     found = Findings()
     for reply in replies:
         finding = Finding(PodRef(reply.region, reply.pod), f"200 at {reply.path}", reply.describe())
@@ -110,7 +110,7 @@ def check_readiness(replies: Iterable[HealthResponse]) -> Findings:
 
 
 def check_standbys(database: Database, *, same_timeline: bool = True) -> Findings:
-    """Check the leader and the replication of an engine with a primary, as `check_ranges` does for ranges."""
+    """Check that the database has one primary, a synchronous standby if it needs one, and by default one timeline."""
     live = [node for node in database.nodes if node.live]
     roles = [node.role for node in live]
     timelines = {node.timeline for node in live}
@@ -163,7 +163,7 @@ def check_links(plan: Plan, database: Database) -> Verdict:
 
 
 def failing_heartbeats(database: Database) -> Iterator[Finding]:
-    """Yield the nodes whose gauge counts broken connections. The latencies in `database.links` can be stale."""
+    """Yield a finding for each database node whose gauge counts more broken connections than dead nodes explain."""
     if not database.nodes or any(node.live is None for node in database.nodes):
         return  # the gauge also counts the connections to a node that was replaced
     for count in with_failing_heartbeats(database):
@@ -172,7 +172,7 @@ def failing_heartbeats(database: Database) -> Iterator[Finding]:
 
 
 def with_failing_heartbeats(database: Database) -> list[ReplicationCount]:
-    """Return the gauges that count more broken connections than the nodes that are known to be dead can explain."""
+    """Return the metrics of the database nodes that count more broken connections than the dead nodes can explain."""
     dead = {node.name for node in database.nodes if node.live is False}
     counts = (count for count in database.counts if count.node not in dead)
     return [count for count in counts if (count.broken_links or 0) > CONNECTION_CLASSES * len(dead)]
@@ -246,7 +246,7 @@ def _possibly_uncounted_ranges(database: Database) -> Iterator[Finding]:
 
 
 def _as_only_symptom(breaker: Finding) -> Finding:
-    """Make a tripped circuit breaker an advisory: a replica that awaits removal trips it (CockroachDB issue 104567)."""
+    """Return a tripped circuit breaker's finding as an advisory: a replica awaiting removal trips it (issue 104567)."""
     return replace(
         breaker,
         cause="a replica awaits removal, or cannot reach the other replicas of its range",
@@ -256,7 +256,7 @@ def _as_only_symptom(breaker: Finding) -> Finding:
 
 
 def node_subject(database: Database, name: str) -> str:
-    """Return "REGION: node ID"."""
+    """Return a finding's subject for a database node: "REGION: node ID", or "database: node ID" without a region."""
     region = next((node.region for node in database.nodes if node.name == name), "")
     return (RegionRef(region) if region else "database") + f": node {name}"
 
@@ -286,7 +286,7 @@ def _check_leaders(counts: Sequence[ReplicationCount]) -> Findings:
 
 
 def count_leaderless(nodes: Sequence[RangeSample | ReplicationCount]) -> int | None:
-    """Return the ranges without a leader, given the gauges of all live nodes; None if a needed one is absent.
+    """Return the number of ranges without a leader, from the gauges of all live nodes; None if a gauge is missing.
 
     An idle range with an epoch-based lease is quiescent, and may elect a leader only when it gets a request. The gauge
     counts replicas, so the same share of the ranges is taken to be idle.

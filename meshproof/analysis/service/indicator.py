@@ -11,7 +11,7 @@ from meshproof.model.formatting import pluralize
 
 @dataclass(frozen=True)
 class Window:
-    """The time to measure (s, monotonic), and what is known about it. Samples may begin earlier.
+    """The period in which the database's service is measured (s, monotonic), with the downtime that is expected in it.
 
     Attributes:
         lost: by region, when it is expected to be down.
@@ -49,7 +49,7 @@ class Kind(Enum):
 
 @dataclass(frozen=True)
 class Indicator:
-    """One symptom in a window.
+    """How long one symptom, such as failed writes or leaderless ranges, affected one subject in a measured period.
 
     Attributes:
         symptom: the worst that was seen, such as "up to 3 ranges without a leader".
@@ -81,7 +81,7 @@ class Indicator:
 
 
 def add_up(indicators: Iterable[Indicator]) -> list[Indicator]:
-    """Combine the indicators of consecutive windows, given in order."""
+    """Sum the indicators of consecutive periods, given in order, into one for each kind and subject."""
     totals: dict[tuple[Kind, str], Indicator] = {}
     for indicator in indicators:
         earlier = totals.get(

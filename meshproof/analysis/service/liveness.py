@@ -27,7 +27,7 @@ from meshproof.model.unreachable import lost_regions
 
 
 class Liveness(IntEnum):
-    """What a member contributes to a quorum, from the most hopeful to the least."""
+    """Whether a database member can count for a quorum, ordered from the best state to the worst."""
 
     READY = 1
     UNREADY = 2
@@ -73,7 +73,7 @@ class Sign(NamedTuple):
 
 
 def assess_members(plan: Plan, database: Database | None, listing: PodListing) -> tuple[Member, ...]:
-    """Return the nodes that the database lists, and the planned pods that it lacks. Without `database`, the pods."""
+    """Return the liveness of each database node and each planned pod it lacks; without `database`, of the pods."""
     sources = _Sources(plan, database, listing)
     if database is None:
         listed = [(pod.region, pod.name) for pod in listing.pods]
@@ -98,7 +98,7 @@ def assess_members(plan: Plan, database: Database | None, listing: PodListing) -
 
 
 def _unlisted_pods(plan: Plan, database: Database) -> Iterator[PlannedMember]:
-    """Yield the planned pods that no node accounts for. A node of unknown region may be any of them."""
+    """Yield the planned database pods that match no node of the database; none if a node's region is unknown."""
     nodes = current_nodes(plan, database)
     by_region = Counter(region_of_node(plan, node) for node in nodes)
     if by_region[""]:
@@ -112,7 +112,7 @@ def _unlisted_pods(plan: Plan, database: Database) -> Iterator[PlannedMember]:
 
 @dataclass(frozen=True)
 class _Sources:
-    """All that reports on members. Each method yields the signs that one source has of a member."""
+    """The sources of a database member's liveness: its region, liveness record, metrics, pod and health endpoint."""
 
     plan: Plan
     database: Database | None
@@ -141,7 +141,7 @@ class _Sources:
             yield Sign(Liveness.UNKNOWN, "unreachable, and may be lost")
 
     def _of_liveness(self, pod: PlannedMember | None, live: bool | None) -> Iterator[Sign]:
-        """Yield the state in a member's liveness record. Without one, its reply or pod can show that it is live."""
+        """Yield DEAD if a member's liveness record says so, or UNKNOWN if there is none and no other sign of life."""
         if live is False:
             yield Sign(Liveness.DEAD, "down")
         elif live is None and not (pod and self._is_vouched_for(pod)):
@@ -182,7 +182,7 @@ class _Sources:
 
 
 def pod_sign(pod: DatabasePod) -> Sign | None:
-    """Return the best liveness that a member in this pod can have, and why; None if the pod is Ready and stays."""
+    """Return the best liveness that a database member in this pod can have, and why; None if the pod is healthy."""
     if pod.node_state is State.NODE_NOT_READY:
         return Sign(Liveness.UNKNOWN, "on a node that is not Ready")
     if pod.phase != "Running" or not pod.started:  # the Ready condition lags behind a crash
@@ -195,7 +195,7 @@ def pod_sign(pod: DatabasePod) -> Sign | None:
 
 
 def conclusive_replies(database: Database, region: str) -> Sequence[HealthResponse]:
-    """Return a region's health replies, unless CockroachDB's HTTP port is at fault there (DB-FORM-004).
+    """Return the health endpoint replies of a region's database pods; none if only their HTTP port is at fault.
 
     It is if no node answers on it, and nothing shows that the region's SQL port is silent too.
     """

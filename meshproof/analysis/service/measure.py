@@ -21,7 +21,7 @@ _CONFIRMATIONS = {Kind.AVAILABILITY: 2, Kind.LATENCY: 3}
 
 @dataclass(frozen=True)
 class Samples:
-    """Database operations and range and pod samples, unordered. None if the database or an old recording lacks them."""
+    """The SQL operations, range samples and pod samples that measure the database's service; None if not available."""
 
     operations: Sequence[Operation] = ()
     ranges: Sequence[RangeSample] | None = ()
@@ -51,7 +51,7 @@ class Samples:
 
 
 def measure_service(plan: Plan, baseline: Samples, samples: Samples, window: Window) -> list[Indicator]:
-    """Return every indicator, whether or not its symptom was seen. `samples` may include the baseline."""
+    """Return the indicators of the database's clients, pods and ranges in a window, also those without a symptom."""
     indicators = list(measure_clients(plan, baseline.operations, samples.operations, window))
     if samples.pods is not None:
         indicators += measure_pods(plan, baseline.pods or (), samples.pods, window)
@@ -63,7 +63,7 @@ def measure_service(plan: Plan, baseline: Samples, samples: Samples, window: Win
 def check_service(
     plan: Plan, indicators: Iterable[Indicator], about: Callable[[str], str] = lambda subject: subject
 ) -> Findings:
-    """Report crashes, and symptoms that add up to more than the RTO. One that is unobserved or persists is a gap."""
+    """Return violations for crashes and for symptoms that last longer than the RTO, and gaps for undecided ones."""
     budget = plan.budgets.rto.total_seconds()
     found = Findings()
     for indicator in sorted(indicators, key=lambda indicator: indicator.seconds, reverse=True):
@@ -88,7 +88,7 @@ def check_service(
 
 
 def check_end_state(indicators: Iterable[Indicator]) -> list[Finding]:
-    """Report the nodes and pods that have not returned."""
+    """Return a finding for each indicator that shows fewer database nodes or pods at the end than at the start."""
     return [
         Finding(indicator.subject, "as many as at the start", f"{indicator.worse} at the end")
         for indicator in indicators
@@ -102,5 +102,5 @@ def is_steady(indicators: Iterable[Indicator]) -> bool:
 
 
 def coverage_remarks(plan: Plan) -> list[str]:
-    """Return a remark if no query touches the user's data."""
+    """Return a remark that the user's tables are not measured, unless `database.canaries` has a query."""
     return [] if database_of(plan).canaries else [NO_CANARY]

@@ -44,7 +44,7 @@ class _Snapshot(Generic[S]):
 
 
 def _snapshots(plan: Plan, samples: Sequence[S], window: Window) -> Iterator[_Snapshot[S]]:
-    """Yield a snapshot for each poll. The samples of the baseline may be given twice."""
+    """Yield each region's latest samples as of every poll, up to the window's end. Duplicates count once."""
     polls = grouped((sample.at, sample) for sample in dict.fromkeys(samples) if sample.at <= window.until)
     latest: dict[str, list[S]] = {}
     for at in sorted(polls):
@@ -60,7 +60,7 @@ def _is_lost(window: Window, region: str, at: float) -> bool:
 def measure_ranges(
     plan: Plan, baseline: Sequence[RangeSample], samples: Sequence[RangeSample], window: Window
 ) -> Iterator[Indicator]:
-    """Yield an indicator for each of CockroachDB's signs of a range that does not serve, and one for node liveness."""
+    """Yield an indicator for each CockroachDB metric of unavailable or stalled ranges, and one for node liveness."""
     snapshots = list(_snapshots(plan, [*baseline, *samples], window))
 
     def beyond_prediction(count: Callable[[_Snapshot[RangeSample]], int | None], *, of_ranges: bool) -> Levels:
@@ -93,7 +93,7 @@ def _live_nodes(samples: Sequence[RangeSample]) -> int | None:
 
 
 def _majority(snapshot: _Snapshot[RangeSample]) -> list[RangeSample]:
-    """Return a sample of each node that the survivors see as live; none if one is missing. A region may rejoin."""
+    """Return the latest sample of each database node that sees a live majority; [] if a live node was not read."""
     live = _live_nodes(snapshot.surviving)
     if live is None:
         return _by_node(snapshot.surviving) if snapshot.is_complete else []
@@ -156,7 +156,7 @@ def measure_pods(
 
 
 def _count_crashes(baseline: Sequence[PodSample], samples: Sequence[PodSample], window: Window) -> Counter[str]:
-    """Count the restarts of containers by pod. A rollout or an eviction replaces the pod instead."""
+    """Count the container restarts in the window by REGION/POD, except while a region is expected to be down."""
     unready: set[str] = set()
     if window.only_new:
         for sample in baseline:
@@ -175,7 +175,7 @@ def _count_crashes(baseline: Sequence[PodSample], samples: Sequence[PodSample], 
 
 
 def _indicator(kind: Kind, subject: str, what: str, levels: Levels, window: Window) -> Indicator:
-    """Return a symptom's indicator. It lasts from the first to the last of consecutive polls, so one counts for 0 s."""
+    """Build the indicator of a symptom from its count at each poll. A symptom in only one poll lasts 0 s."""
     allowed = RESTARTING if kind is Kind.REDUNDANCY else 0
 
     def is_bad(point: tuple[float, int]) -> bool:

@@ -19,7 +19,7 @@ def check_during_fault(plan: Plan, outage: Outage) -> Findings:
 
 
 def check_after_healing(plan: Plan, outage: Outage) -> Findings:
-    """Check a surviving majority during the rejoin, and all regions after it. Requires a recovered outage."""
+    """Check the database's service from the start of healing to the end of an outage, which must have recovered."""
     injected, recovered = outage.times(Milestone.INJECTING, Milestone.RECOVERED)
     since, until = outage.times(Milestone.HEALING, Milestone.ENDED)
     down = outage.regions if 2 * len(outage.regions) < len(plan.regions) else [region.name for region in plan.regions]
@@ -32,7 +32,7 @@ def check_after_healing(plan: Plan, outage: Outage) -> Findings:
 
 
 def check_all_regions(plan: Plan, outage: Outage) -> Findings:
-    """Check an outage that kills a pod in every region, up to its end. A predicted loss of quorum excuses symptoms."""
+    """Check the database's service and recovery when a pod dies in each region; with quorum loss, only recovery."""
     found = Findings()
     if outage.impact == Impact():
         since, until = outage.times(Milestone.INJECTING, Milestone.ENDED)
@@ -44,7 +44,7 @@ def check_all_regions(plan: Plan, outage: Outage) -> Findings:
 
 
 def _not_returned(plan: Plan, outage: Outage) -> list[Finding]:
-    """Report the nodes and pods that are not back after the rejoin budget. An outage ends earlier only if all are."""
+    """Report the database nodes and pods that were still missing when the rejoin budget ran out after healing."""
     healed, ended = outage.times(Milestone.HEALED, Milestone.ENDED)
     if ended - healed < plan.budgets.rejoin.total_seconds():
         return []

@@ -26,7 +26,7 @@ Nodes = frozenset[str]
 
 @dataclass(frozen=True)
 class Loss:
-    """The effect of losing one more member, or all members of a region.
+    """The data that would lose its quorum if one more database member, or all members of a region, failed.
 
     Attributes:
         member: None if the whole region is lost.
@@ -42,7 +42,7 @@ class Loss:
 
 @dataclass(frozen=True)
 class _Working:
-    """An assumption: the nodes that are up, and the pairs of nodes that cannot exchange messages."""
+    """An assumed state of the database: the nodes that are up, and the pairs that cannot exchange messages."""
 
     nodes: Nodes
     cut: frozenset[Nodes]
@@ -60,7 +60,7 @@ class _Working:
 
 
 class QuorumCount:
-    """The count for all data in `database.placement` that is in use, whether or not it is exempt from survival."""
+    """Computes which ranges have a quorum, now and after one more loss. It includes data exempt from survival."""
 
     def __init__(self, plan: Plan, database: Database, members: Sequence[Member], lost_regions: Iterable[str]) -> None:
         self._plan = plan
@@ -81,13 +81,13 @@ class QuorumCount:
 
     @cached_property
     def without_live_replica(self) -> list[Placement]:
-        """The `unavailable` data that no gauge counts."""
+        """The `unavailable` ranges whose replicas are all on dead nodes, so that no node's metrics count them."""
         dead = self._nodes(Liveness.DEAD)
         return [unit for unit in self.unavailable if dead.issuperset(replica.node for replica in unit.replicas)]
 
     @cached_property
     def is_proven(self) -> bool:
-        """Whether all the listed data that is not `unavailable` is known to have a quorum."""
+        """Whether every range outside `unavailable` is known to have a quorum, and does not just possibly have one."""
         serving = (voters for voters in self._units if self._serves(self._possible, voters))
         return all(self._serves(self._known, voters) for voters in serving)
 
@@ -99,13 +99,13 @@ class QuorumCount:
 
     @cached_property
     def is_next_loss_known(self) -> bool:
-        """Whether `losses` covers all the listed data that serves without the members that are not ready."""
+        """Whether `losses` is complete: each range that may serve without the unready members is known to do so."""
         serving = (voters for voters in self._units if self._serves(self._may_stay, voters))
         return all(self._serves(self._known_to_stay, voters) for voters in serving)
 
     @cached_property
     def losses(self) -> list[Loss]:
-        """Each loss of one ready member, and then of one region, that costs some ranges their quorum."""
+        """The further failures, of one ready member or one region, that would cost some ranges their quorum."""
         ready = [member for member in self._members.values() if member.liveness is Liveness.READY]
         by_region = grouped((member.region, member.node) for member in ready)
         serving: defaultdict[str, list[Nodes]] = defaultdict(list)
@@ -154,7 +154,7 @@ def _voters(unit: Placement) -> Nodes:
 
 
 def _unlisted_voters(database: Database, lost_regions: frozenset[str]) -> Iterator[Member]:
-    """Yield the nodes that only a placement names, as when the SQL user cannot read the nodes or their stores."""
+    """Yield a member for each node that has a voting replica but is missing from the database's list of nodes."""
     listed = {node.name for node in database.nodes}
     for replica in {replica for unit in database.placement for replica in unit.replicas if replica.voter}:
         if replica.node not in listed:

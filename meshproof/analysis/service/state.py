@@ -45,7 +45,7 @@ class Obstacle:
 
 @dataclass(frozen=True)
 class Quorum:
-    """Whether all data can be written.
+    """Whether all of the database's data has a quorum, and so can be written.
 
     Attributes:
         holds: None if unknown.
@@ -62,7 +62,7 @@ class Quorum:
 
 @dataclass(frozen=True)
 class DatabaseState:
-    """The state of the database by all sources. Each part is computed when it is first used.
+    """The database's health, from its own status and its pods. Each property is computed on first use.
 
     Attributes:
         database: its own status; None if it was not queried.
@@ -75,22 +75,22 @@ class DatabaseState:
 
     @cached_property
     def members(self) -> tuple[Member, ...]:
-        """The members, without the dead nodes that were replaced."""
+        """The database's members, without the dead nodes that were replaced."""
         return tuple(member for member in self._all_members if member.is_planned)
 
     @property
     def problem(self) -> str:
-        """Why the database is not known to be healthy, or "". An outage and a watch start only without one."""
+        """Why the database is not known to be healthy, or "". An outage or a watch starts only if this is ""."""
         return next((obstacle.text for obstacle in self._obstacles()), "")
 
     @cached_property
     def fault(self) -> str:
-        """Why the database is degraded, or "". It gets no writes then."""
+        """Why the database is degraded, or "". A run does not write to a degraded database."""
         return next((obstacle.text for obstacle in self._obstacles() if obstacle.is_fault), "")
 
     @cached_property
     def quorum(self) -> Quorum:
-        """Whether all data has a quorum now. The placement and the gauges must both show it; either can refute it."""
+        """Whether all data has a quorum now. For CockroachDB, replica placement and metrics must both confirm it."""
         if self.database is None:
             return Quorum(None)
         if has_primary(self.database):
@@ -107,7 +107,7 @@ class DatabaseState:
 
     @cached_property
     def quorum_by_gauges(self) -> Quorum:
-        """The quorum by the gauges of CockroachDB's live nodes. None counts a range without a live replica."""
+        """The quorum according to the metrics of CockroachDB's live nodes, which omit ranges with no live replica."""
         reported = self.database.counts if self.database else ()
         dead = {member.node for member in self._all_members if member.liveness is Liveness.DEAD}
         # An isolated node takes all its ranges for unavailable.
@@ -129,7 +129,7 @@ class DatabaseState:
 
     @property
     def is_stopped(self) -> bool:
-        """Whether the quorum is lost for more than some known tables."""
+        """Whether the database has lost quorum for a system range, or for data that cannot be identified."""
         quorum = self.quorum
         are_tables_known = 0 < count_ranges(quorum.units) == quorum.ranges
         return quorum.holds is False and (not are_tables_known or has_system_range(quorum.units))
@@ -141,7 +141,7 @@ class DatabaseState:
 
     @property
     def losses(self) -> Sequence[Loss]:
-        """Each loss of one more member or region that costs ranges their quorum. Unready members count as lost."""
+        """The further failures of a member or region that would cost a range its quorum. Unready ones count as lost."""
         return self._count.losses
 
     @property
@@ -168,7 +168,7 @@ class DatabaseState:
         return bool(self.database and self.database.placement and not self.database.gaps_in("placement"))
 
     def _quorum_of_primary(self, database: Database) -> Quorum:
-        """Patroni's list of members can be stale, so the primary itself must have answered."""
+        """Return whether PostgreSQL can commit. The primary must have answered: Patroni's member list can be stale."""
         if 2 * len(lost_regions(self.listing.unreachable)) >= len(self.plan.regions):  # its DCS is in every region
             return Quorum(False, "has no quorum")
         if not database.nodes:
@@ -272,7 +272,7 @@ def _describe(finding: Finding) -> str:
 
 
 def decide_writes(earlier: DatabaseCondition, state: DatabaseState) -> DatabaseCondition:
-    """Return the condition that decides the run's first write: degraded if `earlier` or the new state says so."""
+    """Return `earlier`, or a degraded condition if only the new `state` has a fault. Degraded means: no writes."""
     if earlier.degraded or not state.fault:
         return earlier
     return DatabaseCondition(state.fault, degraded=True)

@@ -37,7 +37,7 @@ _ACCESS_LOSS_MODES = (OutageMode.POWER, OutageMode.ISOLATION, OutageMode.ONE_WAY
 
 
 class AccessType(str, Enum):
-    """Reads and writes are measured separately because an outage can stop either alone."""
+    """A kind of SQL operation: reads or writes. An outage can stop either alone, so they are measured separately."""
 
     READS = "reads"
     WRITES = "writes"
@@ -77,7 +77,7 @@ class Availability:
         return self.until - self.since
 
     def exceeds(self, budget: float, outage: Outage) -> bool:
-        """Return whether the downtime exceeds a budget (s) even without its `excused_time`."""
+        """Return whether the downtime exceeds a budget (s), less the time of refused or unobserved operations."""
         return self.downtime - excused_time(outage, self.region, self.since, self.until) > budget
 
     @property
@@ -105,7 +105,7 @@ def by_data(operations: Iterable[Operation], region: str) -> dict[str, list[Oper
 
 
 def worst_stall(outage: Outage, region: str, work: AccessType, since: float, until: float) -> float:
-    """Return the longest stall (s) of a region's reads or writes, or of any one table."""
+    """Return the longest time (s) in a window that a region's reads or writes, or one table, waited for a success."""
     operations = select_operations(outage.operations, region, work)
     return max(longest_stall(operations, since, until), _longest_table_stall(outage, region, since, until))
 
@@ -130,7 +130,7 @@ def longest_downtime(outage: Outage, operations: Sequence[Operation], since: flo
 def client_interruptions(
     outage: Outage, operations: Sequence[Operation], since: float, until: float
 ) -> list[Interruption]:
-    """Find one client's interruptions in an outage. Times are monotonic seconds."""
+    """Return the periods in a window (monotonic s) in which one SQL client's operations failed or stalled."""
     baseline = (outage.at(Milestone.STEADY) or outage.origin, outage.at(Milestone.INJECTING) or outage.origin)
     found = interruptions_of(operations, baseline=baseline, since=since, until=until)
     return [interruption for interruption in found if _blocked(operations, interruption)]  # and not merely idle
@@ -139,7 +139,7 @@ def client_interruptions(
 def interruptions_of(
     operations: Sequence[Operation], *, baseline: tuple[float, float], since: float, until: float
 ) -> list[Interruption]:
-    """Find the interruptions of operations that are sorted by completion. Their pace in `baseline` defines a stall.
+    """Return the periods in which SQL operations, sorted by completion, failed or stalled relative to `baseline`.
 
     Times are monotonic seconds.
     """
@@ -186,7 +186,7 @@ def measure_data(outage: Outage, operations: Sequence[Operation], regions: Itera
 
 
 def _blocked(operations: Iterable[Operation], pause: Availability | Interruption) -> float:
-    """Return the time (s) from the first to the last operation that failed or was slow during a pause."""
+    """Return the time (s) from the first to the last failed or slow operation in the period `pause`; 0 if none."""
     bad = [
         op
         for op in operations
@@ -282,7 +282,7 @@ def format_engine(outages: Sequence[Outage]) -> str:
 
 
 def format_context(outages: Sequence[Outage]) -> str:
-    """Format the database version, the measured data and the client errors, which every outage verdict ends with."""
+    """Format the suffix of every outage verdict: the database version, the measured data and the client errors."""
     failed = [operation for outage in outages for operation in outage.operations if is_error(operation)]
     summary = f"{pluralize(len(failed), 'client error')}: {format_errors(failed)}" if failed else "no client errors"
     canaries = sorted({operation.key for outage in outages for operation in outage.canaries})
@@ -296,12 +296,12 @@ def is_error(operation: Operation) -> bool:
 
 
 def refusal_of(operation: Operation) -> str:
-    """Return why the server refused an operation, as when it is throttled, or "". The fault did not cause that."""
+    """Return why the database refused an operation for a reason unrelated to the outage, like throttling; or ""."""
     return explain_refusal(operation.message, operation.code)
 
 
 def refused_time(operations: Iterable[Operation], region: str, since: float, until: float) -> float:
-    """Return the longest total time (s) in a window for which a region's latest result on one table was a refusal."""
+    """Return the time (s) in a window for which the database refused a region's operations, for the worst table."""
     totals: defaultdict[str, float] = defaultdict(float)
     for name, table in by_data(operations, region).items():
         for op, later in zip_longest(table, table[1:]):
@@ -330,12 +330,12 @@ def unobserved_windows(outage: Outage, region: str) -> list[tuple[float, float]]
 
 
 def unobserved_time(outage: Outage, region: str, since: float, until: float) -> float:
-    """Return how much (s) of a window is in the region's `unobserved_windows`."""
+    """Return the seconds of a window in which the runner unexpectedly received nothing from a region's probe pods."""
     return sum(max(0.0, min(end, until) - max(start, since)) for start, end in unobserved_windows(outage, region))
 
 
 def excused_time(outage: Outage, region: str, since: float, until: float) -> float:
-    """Return how much (s) of a window is no evidence of downtime: operations were refused, or not observed."""
+    """Return the seconds of a window that are not counted as downtime: SQL operations were refused or unobserved."""
     return refused_time(outage.operations, region, since, until) + unobserved_time(outage, region, since, until)
 
 
@@ -433,7 +433,7 @@ class DowntimeRow:
 
 
 def exceeds_budget(plan: Plan, outage: Outage) -> bool:
-    """Return whether failover or recovery exceeded its budget."""
+    """Return whether an outage's failover or recovery exceeded its time budget, or no recovery was recorded."""
     rejoin, rto = plan.budgets.rejoin.total_seconds(), plan.budgets.rto.total_seconds()
     healed, recovered = outage.at(Milestone.HEALED), outage.at(Milestone.RECOVERED)
     if healed is None or recovered is None or recovered - healed > rejoin:

@@ -35,7 +35,7 @@ SINGLE_POD_MODES = (OutageMode.POD_EACH, OutageMode.SHUTDOWN)
 
 
 def predict_impact(plan: Plan, database: Database, mode: OutageMode, regions: Sequence[str]) -> Impact:
-    """Return the ranges that lose quorum, given the placement, nodes and pods in `database`.
+    """Predict which ranges would lose their quorum in an outage of `regions`, from the placement in `database`.
 
     A voter counts as lost if it is dead, has no region, or may be in a killed pod.
     """
@@ -62,7 +62,7 @@ def predict_impact(plan: Plan, database: Database, mode: OutageMode, regions: Se
 
 
 def option_name(database: str) -> str:
-    """Return a database's name in `Impact` and --accept-quorum-loss: in double quotes if it is a keyword there."""
+    """Return a database's name as --accept-quorum-loss takes it: double-quoted if it is "all" or "unknown"."""
     return f'"{database}"' if database in (UNKNOWN, ALL) else database
 
 
@@ -74,7 +74,7 @@ def describe_impact(impact: Impact) -> str:
 
 
 def refusal_remedy(impact: Impact, accepted: Collection[str]) -> str:
-    """Return what must be done before the outage may be injected, or "". It offers to accept only a known loss."""
+    """Return what the user must do before an outage with an unaccepted or unknown quorum loss can run; else ""."""
     names = [name for name in impact.databases if name not in accepted]
     if ALL in accepted or not (names or impact.unknown):
         return ""
@@ -105,7 +105,7 @@ class UserDataFindings:
 def unavailable_ranges(
     samples: Iterable[RangeSample], regions: Collection[str], since: float, until: float
 ) -> list[tuple[float, int]]:
-    """Return (time, the sum of every node's latest count) for the samples from these regions in an interval.
+    """Return (time, unavailable ranges summed over the nodes) for each sample of these regions in an interval.
 
     Times are monotonic seconds.
     """
@@ -141,7 +141,7 @@ def check_user_data(plan: Plan, outages: Iterable[Outage]) -> UserDataFindings:
 
 
 def _check_accepted_loss(outage: Outage, impact: Impact, found: UserDataFindings) -> None:
-    """Add a gap or a remark for an accepted loss of quorum. Only `database.single_region` exempts data."""
+    """Add a gap to `found` for a quorum loss that the user accepted; only a remark if all that data is exempt."""
     observed = f"accepted, and not evaluated: {describe_impact(impact)}"
     if impact.unknown or impact.databases != impact.exempt:
         found.gaps.append(Finding(outage.about(), "all data outside database.single_region to keep quorum", observed))
@@ -150,7 +150,7 @@ def _check_accepted_loss(outage: Outage, impact: Impact, found: UserDataFindings
 
 
 def _partly_exempt_canaries(database: DatabasePlan, impact: Impact) -> set[str]:
-    """Return the keys of the canaries whose database loses only exempt tables. Which tables they read is unknown."""
+    """Return the keys of the canaries whose database loses quorum only for tables in `database.single_region`."""
     not_exempt = (canary for canary in database.canaries if canary.database not in database.single_region)
     return {CANARY + canary.name for canary in not_exempt if option_name(canary.database) in impact.exempt}
 

@@ -18,7 +18,7 @@ NEGLIGIBLE_S = 5.0
 
 @dataclass(frozen=True)
 class Interruption:
-    """Errors and stalls less than `STABLE_S` apart. Times are seconds on the monotonic clock.
+    """A period of unreliable service: errors and stalls less than `STABLE_S` apart. Times are monotonic seconds.
 
     Attributes:
         since: the last acknowledgement before them, or the start of the window.
@@ -39,7 +39,7 @@ class Interruption:
 def find_interruptions(
     responses: Sequence[float], errors: Sequence[float], *, since: float, until: float, stall: float
 ) -> list[Interruption]:
-    """Return the interruptions in a window, in order. Times are monotonic seconds.
+    """Return the periods of a window in which database operations failed or stalled. Times are monotonic seconds.
 
     Args:
         responses: the sorted times at which the database served an operation.
@@ -53,7 +53,7 @@ def find_interruptions(
 
 
 def join_interruptions(unavailable: Iterable[Interval]) -> list[Interruption]:
-    """Return the interruptions that sorted intervals without service amount to."""
+    """Merge sorted downtime intervals less than `STABLE_S` apart, and drop the results with negligible downtime."""
     found: list[Interruption] = []
     for start, end in unavailable:
         if found and start - found[-1].until < STABLE_S:

@@ -23,7 +23,7 @@ class NetworkSignal(str, Enum):
 
 
 class SignalState(str, Enum):
-    """The state of a signal in one sample."""
+    """The state of TCP connectivity, routes or DNS between two regions in one sample."""
 
     UP = "up"
     DEGRADED = "degraded"
@@ -33,7 +33,7 @@ class SignalState(str, Enum):
 
 @dataclass(frozen=True)
 class NetworkSample:
-    """One sample of a signal from `region` to `remote`, which may be the same region. Times are monotonic seconds."""
+    """One sample of TCP, routes or DNS from `region` to `remote`, possibly the same region. `at` is monotonic (s)."""
 
     at: float
     fact: NetworkSignal
@@ -45,7 +45,7 @@ class NetworkSample:
 
 @dataclass(frozen=True)
 class Interruption:
-    """An interval in which a signal was degraded or down.
+    """An interval of an outage in which TCP, routes or DNS from `region` to `remote` were degraded or down.
 
     Attributes:
         since: seconds from injection to the first bad sample.
@@ -60,7 +60,7 @@ class Interruption:
 
 
 def network_samples(outage: Outage) -> Iterator[NetworkSample]:
-    """Yield all network samples, grouped by signal and sorted by time."""
+    """Yield an outage's TCP samples, then its route samples, then its DNS samples, each sorted by time."""
     for path in sorted(outage.paths, key=lambda path: path.at):
         state, detail = (SignalState.UP, "connected") if path.answered else (SignalState.DOWN, "no response")
         yield NetworkSample(path.at, NetworkSignal.PATHS, path.source, path.target, state, detail)
@@ -95,7 +95,7 @@ DEFINITIVE_RCODES = ("NOERROR", "NXDOMAIN")
 
 
 def find_interruptions(outage: Outage) -> tuple[Interruption, ...]:
-    """Return the interruptions of signals that were up immediately before injection."""
+    """Return when TCP, routes or DNS failed in an outage, for each region pair where they worked just before it."""
     injected = outage.at(Milestone.INJECTING)
     if injected is None:
         return ()

@@ -73,7 +73,7 @@ def conclude_outages(
     summary: str = "",
     remarks: Sequence[str] = (),
 ) -> Verdict:
-    """Call `conclude`, report `summary` if the verdict is met, and append the database version and client errors."""
+    """Build an outage check's verdict, ending with database version and client errors. `summary` is shown if met."""
     missing = list(gaps)
     if not outages:
         missing.append(Finding("outage", "an outage that tests this requirement", "none was run"))
@@ -87,7 +87,7 @@ def conclude_outages(
 
 
 def outage_gaps(outage: Outage, *parts: str) -> list[Finding]:
-    """Return gaps for missing milestones, the fields named in `parts` and an incomplete fault."""
+    """Return an outage's gaps: missing timeline events, unread fields in `parts`, and signs of a partial fault."""
     absent = [
         Finding(
             outage.about(), "a complete timeline", _MISSING.get(milestone, f"no {milestone.value!r} event recorded")
@@ -99,7 +99,7 @@ def outage_gaps(outage: Outage, *parts: str) -> list[Finding]:
 
 
 def _leaks(outage: Outage) -> list[Finding]:
-    """Report answers that the fault should have prevented. An incomplete fault proves nothing about the database."""
+    """Return a gap for each sign that an outage's fault was incomplete, such as a reply from a stopped node."""
     effective, healing = outage.at(Milestone.EFFECTIVE), outage.at(Milestone.HEALING)
     if outage.mode not in REGION_LOSS_MODES or effective is None or healing is None:
         return []
@@ -161,7 +161,7 @@ def _unproven_cuts(outage: Outage, effective: float, healing: float) -> Iterator
 
 
 def complete_outages(outages: Iterable[Outage], gaps: list[Finding], *parts: str) -> Iterator[Outage]:
-    """Yield the outages without `outage_gaps`, and append the gaps of the others to `gaps`.
+    """Yield the outages whose records are complete enough to evaluate, and append the gaps of all to `gaps`.
 
     Refused operations and unobserved intervals are gaps too, but their outage is still evaluated: see `excused_time`.
     """
@@ -183,7 +183,7 @@ def _unobserved_gaps(outage: Outage) -> Iterator[Finding]:
 
 
 def sample_size_gaps(outage: Outage, availability: Availability) -> list[Finding]:
-    """Return a gap for each phase with too few acknowledgements. Failure to resume is for the caller to evaluate."""
+    """Return a gap for each phase of an outage in which fewer than `MIN_ACKS` SQL operations were acknowledged."""
     phases = [("before the fault", availability.baseline_acks), ("after healing", availability.healed_acks)]
     if availability.resumed:
         phases.insert(1, ("between failover and healing", availability.outage_acks))
@@ -208,7 +208,7 @@ def untested_regions(plan: Plan, outages: Sequence[Outage]) -> list[str]:
 
 
 def check_durability(plan: Plan, outages: Sequence[Outage]) -> Verdict:
-    """DB-SURV-005: verify that no history has a lost write or another consistency anomaly."""
+    """DB-SURV-005: verify that no outage lost an acknowledged write or caused another consistency anomaly."""
     violations, gaps = history_findings(outages)
     acknowledged = 0
     for outage in outages:
@@ -239,7 +239,7 @@ def check_durability(plan: Plan, outages: Sequence[Outage]) -> Verdict:
 def history_findings(
     outages: Sequence[Outage], only: frozenset[AnomalyKind] | None = None
 ) -> tuple[list[Finding], list[Finding]]:
-    """Check the histories and return (violations, gaps), restricted to the anomaly kinds in `only` if given.
+    """Return (violations, gaps) for consistency anomalies in the outages' SQL operations, of the kinds in `only`.
 
     Each outage has its own keys. Rereads of them after later outages count as final reads.
     """
@@ -279,7 +279,7 @@ def _describe_anomaly(outage: Outage, anomaly: Anomaly) -> str:
 
 
 def final_read_gaps(plan: Plan, outage: Outage) -> list[Finding]:
-    """Return a gap for each region and workload without a successful final read."""
+    """Return a gap for each region and workload whose data was not successfully read back after the outage."""
     read = {
         (final.region, final.op_type)
         for final in outage.finals

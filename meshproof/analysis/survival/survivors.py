@@ -8,7 +8,7 @@ from meshproof.model.facts import DatabasePod, PodSample
 
 
 class SurvivorState(Enum):
-    """How a surviving pod has gone. The value continues "the pod ..."."""
+    """How a database pod that should survive an outage has failed. The value continues "the pod ..."."""
 
     DELETED = "was deleted"
     RESTARTED = "has restarted"
@@ -17,7 +17,7 @@ class SurvivorState(Enum):
 
 @dataclass(frozen=True)
 class SurvivorLoss:
-    """A surviving pod that has gone."""
+    """A database pod that should have survived an outage, but was deleted, restarted or became unready."""
 
     pod: DatabasePod
     state: SurvivorState
@@ -30,7 +30,7 @@ class SurvivorLoss:
 def lost_survivor(
     survivors: Iterable[DatabasePod], samples: Sequence[PodSample], *, must_be_ready: bool
 ) -> SurvivorLoss | None:
-    """Return the first of the pods that its region's latest sample shows as gone, if there is one.
+    """Return the first of `survivors` that the latest sample shows as deleted, restarted or unready; else None.
 
     Args:
         survivors: the pods that the outage leaves, as they were before it.

@@ -132,7 +132,7 @@ class PortProbeSpec:
 
 @dataclass(frozen=True)
 class PortConnections:
-    """Connections that each of `sources`, which are nodes of one region, needs to each of `targets` but itself."""
+    """The TCP ports on which each node in `sources`, all of one region, must reach every other one in `targets`."""
 
     sources: Mapping[NodeKey, ProbeEndpoint]
     targets: Mapping[NodeKey, ProbeEndpoint]
@@ -192,7 +192,7 @@ class PortPlan:
 
     @property
     def remarks(self) -> list[str]:
-        """A remark if some API servers have no address to probe."""
+        """A remark naming the regions whose managed API server cannot be probed; empty if there are none."""
         return [f"{format_list(self.managed_regions)}: {MANAGED}"] if self.managed_regions else []
 
     def external_ports(self, vantage: VantageKind, node: IPv4Address) -> Iterator[tuple[PortRole, int]]:
@@ -330,7 +330,7 @@ def may_reset_session(spec: PortProbeSpec, inventory: Inventory, configuration: 
 def blocked_port_effects(
     plan: Plan, routing: Routing, role: PortRole | None, *, sources: Collection[str], targets: Collection[str]
 ) -> tuple[str, ...] | None:
-    """Return the requirements that a port which is blocked between regions can explain, for `Finding.effects`.
+    """Return the ids of the requirements that a port blocked between regions can break; None for no restriction.
 
     No pod traffic depends on the kubelet's port. Routes stay while BGP sessions do; only later changes may be lost.
     """
@@ -348,7 +348,7 @@ def blocked_port_effects(
 
 
 def skip_port_checks(plan: Plan) -> Verdict | None:
-    """Return the verdict for NET-UNDR-011 if no node connects to another by design, else None."""
+    """Return a not-applicable verdict for NET-UNDR-011 if by design no node connects to another; else None."""
     peered = plan.cni is Cni.CALICO_BGP and (plan.cni_settings.federation or plan.bgp is not BgpTopology.NONE)
     if peered or plan.cni is Cni.CILIUM_CLUSTERMESH or any(region.node_counts[-1] > 1 for region in plan.regions):
         return None

@@ -12,7 +12,7 @@ from meshproof.model.verdict import Finding, Setting
 
 
 def unplanned_tunnel_port(plan: Plan, tunnels: Iterable[Datapath | TunnelInterface]) -> Setting | None:
-    """Return the setting of a cluster whose tunnels all lack the planned port, provided that another cluster has it."""
+    """Return the CNI setting that gives one cluster a wrong tunnel port while another has the planned; or None."""
     planned = plan.tunnel_port
     ports = {(tunnel.region, tunnel.port) for tunnel in tunnels if tunnel.port}
     conforming = {region for region, port in ports if port == planned}
@@ -35,7 +35,7 @@ def unplanned_tunnel_port(plan: Plan, tunnels: Iterable[Datapath | TunnelInterfa
 
 
 def differing_settings(plan: Plan, inventory: Inventory, datapaths: Sequence[Datapath]) -> Iterator[Finding]:
-    """Compare the port, VNI and encryption of datapaths that have the same encapsulation. Unknown values are ignored.
+    """Yield a finding for each group of nodes whose tunnel port, VNI or encryption differs from that of the rest.
 
     The right value is the planned one if a node has it, and otherwise the most common one.
     """

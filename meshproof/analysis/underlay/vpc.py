@@ -31,7 +31,7 @@ OPAQUE_TARGETS = (RouteTarget.INSTANCE, RouteTarget.GATEWAY)
 
 
 def scope_to_nodes(plan: Plan, inventory: Inventory, networks: CloudNetworks) -> CloudNetworks:
-    """Drop the instances that are not verified nodes, and expand references to the nodes' own security groups.
+    """Return the cloud facts with only the nodes' instances, and with their groups as rule sources given as CIDRs.
 
     A region keeps all its instances if fewer than `expected_instances` can be matched to nodes.
     """
@@ -48,7 +48,7 @@ def scope_to_nodes(plan: Plan, inventory: Inventory, networks: CloudNetworks) ->
 
 
 def _expand(group: SecurityGroup, region: RegionPlan, nodes: list[Instance]) -> SecurityGroup:
-    """Add the cluster's CIDRs to the rules whose source is a group of all nodes. It covers future nodes and pods."""
+    """Return a security group with the cluster's CIDRs added to each rule whose source is a group of all nodes."""
     cluster = region.node_cidrs + (region.pod_cidrs if region.allocates_per_pod else ())
     rules = (
         replace(rule, sources=tuple(dict.fromkeys(cluster + rule.sources)))
@@ -60,7 +60,7 @@ def _expand(group: SecurityGroup, region: RegionPlan, nodes: list[Instance]) -> 
 
 
 def node_subnets(region: RegionPlan, networks: CloudNetworks) -> list[IPv4Network]:
-    """Return the subnets for the region's node CIDRs. Of several in one CIDR, those with instances count, if any."""
+    """Return the VPC subnets in a region's node CIDRs: those with instances, else all, else the CIDR itself."""
     addresses = [instance.address for instance in networks.instances if instance.region == region.name]
     selected = []
     for cidr in region.node_cidrs:
@@ -141,7 +141,7 @@ def cloud_gaps(plan: Plan, networks: CloudNetworks, *parts: str) -> list[Finding
 
 @dataclass(frozen=True)
 class PathProblem:
-    """Why a path does not reach its destination or, if `unknown`, why it cannot be followed."""
+    """Why a path through VPC routes does not reach its destination or, if `unknown`, cannot be followed."""
 
     observed: str
     cause: str | None = None
@@ -166,7 +166,7 @@ def default_route(table: RouteTable | None) -> CloudRoute | None:
 
 
 def trace_egress(networks: CloudNetworks, region: str, route: CloudRoute | None) -> Iterator[PathProblem]:
-    """Follow a default route to the internet, through at most one NAT gateway."""
+    """Yield the problems on a default route's path to the internet, through at most one NAT gateway."""
     if route is None or route.target is not RouteTarget.NAT:
         yield from _trace_internet_gateway(networks, region, route)
         return
@@ -207,7 +207,7 @@ def _unsupported(route: CloudRoute) -> PathProblem:
 def trace_to_region(
     networks: CloudNetworks, region: str, other: str, cidr: IPv4Network, route: CloudRoute | None
 ) -> Iterator[PathProblem]:
-    """Follow the route that `region` uses for `cidr` to the VPC of `other`."""
+    """Yield the problems on the path from `region` to `cidr` in the VPC of `other`, starting with `route`."""
     ends = {end.name: end for end in networks.peerings if end.region == region}
     if route is None:
         yield PathProblem("no route")
@@ -231,7 +231,7 @@ def trace_to_region(
 
 
 def attachment_problems(networks: CloudNetworks, region: str, route: CloudRoute) -> Iterator[PathProblem]:
-    """Verify that the VPC is attached to the transit gateway that a route targets."""
+    """Yield a problem unless the route targets a transit gateway to which the region's VPC is actively attached."""
     if route.target is not RouteTarget.TRANSIT:
         yield _unsupported(route)
     elif (attachment := _vpc_attachment(networks, region, route.via)) is None:

@@ -25,7 +25,7 @@ MIN_ABSENCE_S = 3.0
 
 
 class Service(str, Enum):
-    """What is watched from each region."""
+    """A service whose availability `meshproof watch` measures from each region."""
 
     SQL = "SQL"
     TCP = "TCP"
@@ -33,7 +33,7 @@ class Service(str, Enum):
 
 
 class Attempt(NamedTuple):
-    """An operation or a probe, and the time of its result. Times are monotonic seconds."""
+    """The completion time (monotonic seconds) and the success of one SQL operation, TCP probe or DNS query."""
 
     at: float
     ok: bool
@@ -41,7 +41,7 @@ class Attempt(NamedTuple):
 
 @dataclass(frozen=True)
 class Series:
-    """The attempts from `region` at one table, canary or remote region, in order."""
+    """The SQL, TCP or DNS attempts from `region` to one table, canary or remote region, in time order."""
 
     service: Service
     subject: str
@@ -52,7 +52,7 @@ class Series:
 
 @dataclass
 class Total:
-    """One series of TCP or DNS over the whole watch.
+    """The attempts, failures and longest downtime of TCP or DNS between two regions, over a whole watch.
 
     Attributes:
         downtime: the longest (s).
@@ -69,7 +69,7 @@ class Total:
 
 @dataclass
 class Totals:
-    """The totals of a watch.
+    """The downtime, failures and database performance that `meshproof watch` has accumulated so far.
 
     Attributes:
         series: by service and subject.
@@ -87,7 +87,7 @@ class Totals:
     slowest: Performance = field(default_factory=Performance)
 
     def add(self, plan: Plan, record: Outage, since: float, replacements: Mapping[str, Sequence[Interval]]) -> float:
-        """Add a record from `since` on, except the `replacements` of probe pods. Return its longest downtime (s)."""
+        """Add a record's samples after `since`, except during probe pod replacements; return its worst downtime (s)."""
         lost = {region.name: _expected_downtime(plan, record, region.name) for region in plan.regions}
         silent = {region: _silent_intervals(record, region, since) for region in lost}
         for region in lost:
@@ -152,7 +152,7 @@ def _network_series(service: Service, attempts: Iterable[tuple[tuple[str, str], 
 
 
 def _dns_attempts(plan: Plan, record: Outage) -> Iterator[tuple[tuple[str, str], Attempt]]:
-    """Yield each DNS query by region pair. An empty answer is right if the database's own region has no pod."""
+    """Yield ((region, remote), attempt) for each DNS query. An empty answer is a success if no pod was expected."""
     margin = plan.budgets.dns_change.total_seconds()
     empty = {region.name: _times_without_pods(record, region.name, margin) for region in plan.regions}
     for sample in record.names:
@@ -165,7 +165,7 @@ def _dns_attempts(plan: Plan, record: Outage) -> Iterator[tuple[tuple[str, str],
 
 
 def _times_without_pods(record: Outage, region: str, margin: float) -> list[float]:
-    """Return, in order, when a region's own DNS had no database pod, unless its nodes kept answering."""
+    """Return the sorted times at which a region's DNS had no database address and its nodes were silent too."""
     empty = [sample.at for sample in record.names if sample.region == sample.remote == region and not sample.addresses]
     if not empty:
         return []
@@ -175,7 +175,7 @@ def _times_without_pods(record: Outage, region: str, margin: float) -> list[floa
 
 
 def _down_intervals(record: Outage, attempts: Sequence[Attempt], since: float) -> Iterator[Interval]:
-    """Yield the interruptions, and what is too short for one but can exceed a budget: consecutive failures."""
+    """Yield the intervals of downtime in TCP or DNS attempts: interruptions, and runs of consecutive failures."""
     (end,) = record.times(Milestone.ENDED)
     responses = [attempt.at for attempt in attempts if attempt.ok]
     errors = [attempt.at for attempt in attempts if not attempt.ok]

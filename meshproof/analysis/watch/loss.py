@@ -15,7 +15,7 @@ MIN_LOSS_S = 10.0
 
 @dataclass(frozen=True)
 class Loss:
-    """The loss of a region.
+    """The loss of a region, as inferred from the samples of `meshproof watch`.
 
     Attributes:
         mode: the injected outage that it resembles.
@@ -32,7 +32,7 @@ class Loss:
 
 
 def find_loss(record: Outage, region: str, replacements: Sequence[Interval]) -> Loss | None:
-    """Return the first loss of a region. Failures during the `replacements` of its probe pods are no evidence."""
+    """Return a region's first loss in a watch's record, or None. Failures while probe pods are replaced are ignored."""
     (end,) = record.times(Milestone.ENDED)
     inbound = [path for path in record.paths if path.target == region]
     dropped = [path.at for path in inbound if not path.answered and not is_within(path.at, replacements)]
@@ -57,7 +57,7 @@ def find_loss(record: Outage, region: str, replacements: Sequence[Interval]) -> 
 
 
 def with_loss(record: Outage, loss: Loss, recovered: float | None) -> Outage:
-    """Return a watch's record as that of a region outage. Without the region's return, its timeline is incomplete."""
+    """Return a watch's record with the name, mode and timeline of an outage of the lost region, for outage checks."""
     steady, end = record.times(Milestone.STEADY, Milestone.ENDED)
     times = {
         Milestone.STEADY: steady,

@@ -216,7 +216,7 @@ def _lacks_admission_policies(handle: ClusterHandle) -> bool:
 
 
 def _refuse_old_clusters(regions: Sequence[str]) -> None:
-    """Raise ProvisionError for regions without ValidatingAdmissionPolicy. The remedy names only those regions.
+    """Raise ProvisionError, unless `regions` is empty, to say that they lack ValidatingAdmissionPolicy.
 
     Without --region, --no-admission-policy would also delete the policy from the clusters that can have one.
     """
@@ -248,7 +248,7 @@ def _granted_names(fleet: Fleet, cluster: Cluster) -> DatabaseNames:
 
 
 class _ActiveOutageError(ProvisionError):
-    """A Lease has a holder or a rollback."""
+    """An outage may be in effect: a cluster's disruption Lease has a holder or records a rollback."""
 
 
 def _require_no_outage(handles: Sequence[ClusterHandle]) -> None:
@@ -289,12 +289,12 @@ def _revoke(handles: Sequence[ClusterHandle], account: manifest.Account) -> None
 
 
 def _timer_traffic(fleet: Fleet) -> set[tuple[str, Direction]] | None:
-    """Return all that the disruptor's network policies cover; None for the verifier, which has those of the probes."""
+    """Return the (namespace, direction) that the disruptor's network policies must allow; None for the verifier."""
     return {(fleet.outage_namespace, Direction.EGRESS)} if Capability.DISRUPTION in fleet.capabilities else None
 
 
 def _admit_probes(fleet: Fleet, *, revoke: bool, consent: Sequence[str]) -> None:
-    """Apply the network policies that each cluster needs. Elsewhere they would only isolate the probe pods."""
+    """Apply the network policies that allow probe traffic, where a cluster needs them. `revoke` deletes them."""
     traffic = None
     if Capability.PROBE_PODS in fleet.effective_capabilities and not revoke:
         with closing(Clusters(fleet, "rbac")) as clusters:

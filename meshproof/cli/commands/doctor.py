@@ -125,7 +125,7 @@ def doctor(
 
 
 def _validate(file: Path, *, as_json: bool) -> None:
-    """Check the keys, CIDRs and waivers, without the files that they name. Raises ProvisionError."""
+    """Validate an environment file offline and print the diagnostics. Raises ProvisionError if it is invalid."""
     environment = load_environment(file, kubeconfigs=False)
     if isinstance(environment.provider, ProvisionedSettings):
         check_design(environment, files=False)
@@ -182,7 +182,7 @@ def connect_existing(environment: Environment) -> Fleet:
 
 
 def _examine(clusters: Clusters, file: str) -> tuple[dict[str, list[Diagnostic]], Policies | None]:
-    """Return the diagnostics by region, and the policies if they were read."""
+    """Check access and admission in each cluster; return the diagnostics by region, and any network policies read."""
     diagnostics = {
         cluster.region: [
             Diagnostic(
@@ -255,7 +255,7 @@ def _prediction(row: RequirementResult) -> tuple[str, str]:
 def predict_answers(
     results: RunResults, plan: Plan, access: Collection[Capability] | None = None, file: str = FILE
 ) -> tuple[AnswerEntry, ...]:
-    """Return the answers of a run without a violation. What depends on its observations is not promised."""
+    """Return the report's answers as predicted for a run without violations. Conditional checks count as untested."""
     rows = tuple(
         replace(row, verdict=Outcome.NOT_TESTED, reason="; ".join(row.remarks)) if row.remarks else row
         for row in results.rows

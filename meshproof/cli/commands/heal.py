@@ -66,7 +66,7 @@ def _recover(name: str, fleet: Fleet | None, *, dry_run: bool) -> Recovery:
 
 
 def _fleet_of(file: Path) -> Fleet:
-    """Describe the environment without contacting it: an outage may have made a part of it unreachable."""
+    """Return an environment file's fleet without contacting its clusters, which an outage may have cut off."""
     from meshproof.provision.environment.file import load_environment
     from meshproof.provision.pipeline import Pipeline
     from meshproof.provision.providers.attach import planned_fleet
@@ -78,5 +78,5 @@ def _fleet_of(file: Path) -> Fleet:
 
 
 def open_outages() -> list[str]:
-    """Describe each journaled outage, with the command that ends it."""
+    """Describe each outage that this machine's journals record as not rolled back, with the command that ends it."""
     return [f"{name} has an outage: {journal.summary}\n  meshproof heal {name}" for name, journal in journals()]

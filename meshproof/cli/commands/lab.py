@@ -203,7 +203,7 @@ def events(name: str, seed: str, command: tuple[str, ...]) -> None:
 
 @contextmanager
 def _lab_admin(name: str) -> Iterator["RunningLabAdmin"]:
-    """Yield administrative access to a lab, and report its errors without a traceback."""
+    """Yield administrative access to a named lab, and convert a FaultError in the block to a ProvisionError."""
     from meshproof.lab.faults.admin import RunningLabAdmin
     from meshproof.lab.faults.model import FaultError
 

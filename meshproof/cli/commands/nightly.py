@@ -54,7 +54,7 @@ def nightly(file: str, arguments: tuple[str, ...], reports: Path, retain: int | 
 
 
 def _run(command: list[str]) -> int:
-    """Run pytest, and forward termination signals once so that it deletes its probe pods."""
+    """Run pytest and return its exit code. Termination signals are forwarded, so that it deletes its probe pods."""
     with subprocess.Popen(command, start_new_session=True) as process:
         numbers = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
         handlers = {signum: signal.signal(signum, lambda number, _: process.send_signal(number)) for signum in numbers}

@@ -160,7 +160,7 @@ def _needed_experiments(fleet: Fleet, selection: OutageSelection, checks: Iterab
 def _requirements_to_verify(
     fleet: Fleet, checks: Iterable[Check], selected: set[str], *, has_outages: bool
 ) -> set[str]:
-    """Return the ids whose results the guard of a run with this selection would have."""
+    """Return the ids of the requirements that must be verified before the selected disruptions may start."""
     prerequisites = [Prerequisites.of(load_catalogue(), check.disruption) for check in checks]
     if has_outages:
         prerequisites.append(Prerequisites.of_outage(load_catalogue()))
@@ -173,7 +173,7 @@ def _requirements_to_verify(
 def verify(
     file: Path, fleet: Fleet, selection: OutageSelection, requirements: Iterable[str], reports: Path
 ) -> Refusals:
-    """Run the non-disruptive checks of some requirements with the access of a disruptive run, in the folder `reports`.
+    """Run the requirements' non-disruptive checks; return a function that lists why a disruption would be refused.
 
     Raises:
         ProvisionError: the run did not reach its end.
@@ -195,7 +195,7 @@ def verify(
 
 
 def refusals_after(run: Run, fleet: Fleet) -> Refusals:
-    """Apply the guard's own rules to a finished run. `fleet` is needed only if that has not read the policies."""
+    """Return a function that lists why a disruption would be refused, given the results of a finished run."""
 
     @cache
     def read(family: str) -> object:
@@ -222,7 +222,7 @@ def _is_complete(folder: Path) -> bool:
 
 
 def _run_to_end(command: Sequence[str]) -> tuple[int, str]:
-    """Return the exit code and the output. After Ctrl-C, `subprocess.run` would kill a run before it has cleaned up."""
+    """Run a command and return its exit code and output. After Ctrl-C, wait for it to clean up, and then raise."""
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         try:
             output, _ = process.communicate()
@@ -234,7 +234,7 @@ def _run_to_end(command: Sequence[str]) -> tuple[int, str]:
 
 @dataclass(frozen=True)
 class Readings:
-    """What the preconditions read from the database. `health` is the error if that or the load is not established."""
+    """The database's placement, health, load and pods before an outage. `health` is an error if a check failed."""
 
     placement: Database
     health: Established | PreconditionError
@@ -243,7 +243,7 @@ class Readings:
 
 
 class PlanWriter:
-    """Describes disruptions. `refused` tells whether a run could refuse one of those described so far."""
+    """Formats the lines of `meshproof outage plan`. `refused` is set once a run could refuse one of the outages."""
 
     def __init__(self, fleet: Fleet, provider: Provider, accepted: Collection[str], refusals: Refusals) -> None:
         self.refused = False
@@ -257,7 +257,7 @@ class PlanWriter:
         return read_state(self._fleet)
 
     def describe_outage(self, experiment: Experiment) -> Iterator[str]:
-        """Yield the lines about a regional outage."""
+        """Yield the plan's lines for a region outage: fault, targets, impact, rollback and preconditions."""
         plan = self._fleet.plan
         candidates = (experiment.regions(plan, primary.name) for primary in plan.regions)
         impacts = {
@@ -273,7 +273,7 @@ class PlanWriter:
             yield from self._dry_run(OutageRequest(experiment.mode, regions, FaultDurations.of(plan, experiment).ttl))
 
     def describe_check(self, check: Check) -> Iterator[str]:
-        """Yield the lines about the disruption that a check declares."""
+        """Yield the plan's lines for a check's own disruption: fault, targets, impact, rollback and preconditions."""
         plan = self._fleet.plan
         declared = check.disruption
         if declared is None:
@@ -342,7 +342,7 @@ def describe(
     impacts: Mapping[tuple[str, ...], Impact],
     accepted: Collection[str],
 ) -> Iterator[str]:
-    """Yield the lines about one outage. The primary region is known only at run time, so each candidate is listed."""
+    """Yield the lines on an outage's fault, duration, targets, rollback and impact in each candidate region."""
     plan, mode, durations = fleet.plan, experiment.mode, FaultDurations.of(fleet.plan, experiment)
     relative = {TargetRegions.PRIMARY: "the primary region", TargetRegions.OTHERS: "two non-primary regions"}
     yield f"   Fault:     {TITLES[mode].format(relative.get(experiment.targets) or format_list(min(impacts)))}"
@@ -369,7 +369,7 @@ def describe(
 
 
 def read_state(fleet: Fleet) -> Readings:
-    """Read the database through probe pods, and delete them."""
+    """Read the database's placement, health and load through temporary probe pods. Errors go into the result."""
     run = f"plan-{token_hex(3)}"
     try:
         with ExitStack() as stack:
@@ -385,7 +385,7 @@ def read_state(fleet: Fleet) -> Readings:
 
 
 def state_of(plan: Plan, database: DatabaseAdapter, list_pods: Callable[[], Sequence[DatabasePod]]) -> Readings:
-    """Read what a run reads before an outage. Raises ProbeError, or PreconditionError for a malformed placement."""
+    """Read the database's placement, health, load and pods. Raises ProbeError, or PreconditionError if malformed."""
     with reading("the placement of the ranges"):
         placement = database.read_placement()
     try:

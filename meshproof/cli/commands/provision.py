@@ -173,7 +173,7 @@ def _load_pipeline(file: str) -> Pipeline:
 
 
 def _version_notes(pipeline: Pipeline, today: date) -> dict[str, str]:
-    """Return the warnings about the Kubernetes release, and what it requires of the user's hosts. Some are empty."""
+    """Return, by label, warnings about the Kubernetes release and what it needs of the hosts. Values may be ""."""
     settings, chart = pipeline.settings, pinned_cni_chart(pipeline.environment)
     release = release_of(settings.kubernetes_version)
     notes = {"unsupported": end_of_life_warning(release, today)}
@@ -188,7 +188,7 @@ def _version_notes(pipeline: Pipeline, today: date) -> dict[str, str]:
 
 
 def _kubeconfig(pipeline: Pipeline) -> str:
-    """Return the value for $KUBECONFIG."""
+    """Return the paths of the regions' existing kubeconfig files, joined as a value for $KUBECONFIG."""
     paths = (pipeline.state.kubeconfig(region.name) for region in pipeline.plan.regions)
     return os.pathsep.join(str(path) for path in paths if path.exists())
 

@@ -111,7 +111,7 @@ def _connect(file: Path, expected_loss: str | None) -> Fleet:
 
 
 def _reachable_part(fleet: Fleet) -> Fleet:
-    """Return the regions to watch. Nothing is written to a database whose members cannot all be observed."""
+    """Return the fleet without its unreachable regions and, if there are any, without SQL access to the database."""
     if not fleet.unreachable:
         return fleet
     plan = replace(fleet.plan, regions=tuple(fleet.plan.region(cluster.region) for cluster in fleet.reachable))
@@ -206,7 +206,7 @@ class _Session:
         return watcher
 
     def _show(self, states: Mapping[str, str]) -> None:
-        """Print a line per change, and redraw nothing: the command writes to the same terminal."""
+        """Print a line for each region whose state has changed. Nothing is redrawn: the command shares the terminal."""
         for region, state in states.items():
             if state != self._states.get(region):
                 _say(f"{region}: {state}")

@@ -17,7 +17,7 @@ _Speaker = tuple[Survey, MeshConfiguration]
 
 
 def relate_bgp(surveys: Sequence[Survey]) -> None:
-    """Replace the values that show only an unfinished set-up, and note each replacement."""
+    """Compare the clusters' BGP settings, and replace drafted values that suggest an unfinished set-up, with a note."""
     speakers = [(survey, survey.bgp) for survey in surveys if survey.bgp]
     _complete_as_numbers(speakers)
     _complete_reflectors([survey for survey, _ in speakers])
@@ -25,7 +25,7 @@ def relate_bgp(surveys: Sequence[Survey]) -> None:
 
 
 def _complete_as_numbers(speakers: Sequence[_Speaker]) -> None:
-    """Assume an ASN where it is unset or other clusters expect another. A shared ASN stays if BGPPeers agree."""
+    """Draft another ASN for each cluster whose own is an unset duplicate, or is not what remote BGPPeers expect."""
     unnumbered = []
     for survey, configuration in speakers:
         own, named = survey.region["as_number"].value, list(_named_by_peers(survey, speakers))
@@ -47,7 +47,7 @@ def _complete_as_numbers(speakers: Sequence[_Speaker]) -> None:
 
 
 def _named_by_peers(survey: Survey, speakers: Sequence[_Speaker]) -> Iterator[int]:
-    """Yield the ASNs that each other cluster's BGPPeers have for the nodes of this one."""
+    """Yield the ASNs that the BGPPeers of each other cluster expect of the nodes of the cluster `survey`."""
     addresses = {read_node("", node).internal_ip for node in survey.nodes}
     for other, configuration in speakers:
         peerings = (peering for peering in configuration.peerings if peering.peer_ip and peering.peer_ip in addresses)
@@ -61,7 +61,7 @@ def _assume_as_number(survey: Survey, number: int, source: str) -> None:
 
 
 def _complete_reflectors(surveys: Sequence[Survey]) -> None:
-    """Assume route reflectors in all clusters if one has them. A full mesh is only what Calico starts with."""
+    """Draft the route reflector topology for all clusters if any has reflectors, and note the assumption."""
     if not any("route_reflectors" in survey.region for survey in surveys):
         return
     for survey in surveys:
@@ -71,7 +71,7 @@ def _complete_reflectors(surveys: Sequence[Survey]) -> None:
 
 
 def _complete_service_routes(speakers: Sequence[_Speaker]) -> None:
-    """Assume routed Service CIDRs if half of the clusters advertise theirs, or one relies on another's."""
+    """Draft `services_routed` for all clusters if at least half advertise their Service CIDR, or one uses another's."""
     surveys = [survey for survey, _ in speakers]
     pairs = [(one.used.get(SERVICES, ()), other.used.get(SERVICES, ())) for one, other in combinations(surveys, 2)]
     if any(overlaps(one, *other) for one, other in pairs):

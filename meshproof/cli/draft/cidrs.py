@@ -32,7 +32,7 @@ def ipv4_cidrs(texts: Iterable[object]) -> list[IPv4Network]:
 
 
 def record_cidrs(survey: Survey, key: str, texts: Sequence[object], source: str) -> None:
-    """Record configured CIDRs, unless the key already has a value."""
+    """Store the IPv4 CIDRs in `texts` as the drafted region's `key`, such as pod_cidr, unless that is already set."""
     if key not in survey.region and (cidrs := ipv4_cidrs(texts)):
         survey.used[key], survey.region[key] = cidrs, observed(_value(cidrs), source)
     ipv6 = [str(text) for text in texts if ":" in str(text)]
@@ -52,7 +52,7 @@ def pod_addresses(survey: Survey) -> list[IPv4Network]:
 
 
 def read_addresses(survey: Survey) -> None:
-    """Record the InternalIPs, the ClusterIPs and, if it is exposed, the service CIDR."""
+    """Store a cluster's InternalIPs, ClusterIPs and, if the API exposes it, its service CIDR in the survey."""
     survey.used[NODES] = _node_addresses(survey)
     survey.used[SERVICES] = ipv4_cidrs(cluster_ipv4(service["spec"]) for service in survey.services)
     if survey.services and not survey.used[SERVICES]:
@@ -90,7 +90,7 @@ def record_blocks(survey: Survey, blocks: list[IPv4Network], source: str) -> Non
 
 
 def omit_remote_pools(surveys: Sequence[Survey]) -> None:
-    """Leave out of the pod CIDR an unused pool that has another cluster's addresses. A run reports that pool."""
+    """Remove from each drafted pod CIDR the IP pools that have no local pod and overlap another cluster's addresses."""
     pods = {survey.context: pod_addresses(survey) for survey in surveys}
     for survey, other in permutations(surveys, 2):
         if PODS not in survey.region:
@@ -108,7 +108,7 @@ def omit_remote_pools(surveys: Sequence[Survey]) -> None:
 
 
 def estimate_cidrs(surveys: Sequence[Survey]) -> None:
-    """Estimate each unknown CIDR. Estimates are wide, because the next pod or node may get any address of a subnet."""
+    """Estimate each unknown node, pod and service CIDR of the surveys, generously, from the addresses in use."""
     for key, basis in _BASIS.items():
         for survey in surveys:
             if key in survey.region or not (used := survey.used.get(key)):
@@ -124,7 +124,7 @@ def estimate_cidrs(surveys: Sequence[Survey]) -> None:
 
 
 def compare_addresses(surveys: Sequence[Survey]) -> None:
-    """Report addresses that several clusters use. Validation cannot, because clusters may share subnets."""
+    """Add a problem to each survey whose node IPs, or VPC-allocated pod CIDRs, conflict with another cluster's."""
     for survey, other in permutations(surveys, 2):
         if _allocates_per_pod(survey) and PODS not in _shared_subnets(survey, other):
             survey.problems += (
@@ -148,7 +148,7 @@ def _allocates_per_pod(survey: Survey) -> bool:
 
 
 def _shared_subnets(survey: Survey, other: Survey) -> set[str]:
-    """Return the keys of the CIDRs that two clusters are taken to have in common."""
+    """Return which of "node_cidr" and "pod_cidr" two clusters are assumed to share."""
     if not _share_node_subnet(survey, other):
         return set()
     pair = (survey, other)

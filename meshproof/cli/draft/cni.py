@@ -56,7 +56,7 @@ _MAX_NAME_LENGTH = 32
 
 
 def read_cni(survey: Survey) -> None:
-    """Fill in `cni`, and the region's pod CIDR and mesh identity. Raises ProbeError."""
+    """Detect a cluster's CNI, and store its settings, pod CIDR and mesh identity in the survey. Raises ProbeError."""
     if _read_calico(survey) or _read_cilium(survey):
         return
     survey.cni["kind"] = observed(Cni.NATIVE.value, "neither Calico networking nor Cilium Cluster Mesh runs")
@@ -94,7 +94,7 @@ def _read_calico(survey: Survey) -> bool:
 
 
 def _calico_backend(survey: Survey, agent: KubeObject) -> str:
-    """Return bird, vxlan or none. The operator sets the variable; the manifests refer to a ConfigMap."""
+    """Return a calico-node pod's networking backend, "bird", "vxlan" or "none", from its variable or ConfigMap."""
     variables = {env["name"]: env for container in agent["spec"]["containers"] for env in container.get("env") or ()}
     variable = variables.get("CALICO_NETWORKING_BACKEND", {})
     if source := variable.get("valueFrom", {}).get("configMapKeyRef"):
@@ -139,7 +139,7 @@ def _record_tunnel_port(survey: Survey, port: str | int | None, source: str) -> 
 
 
 def _read_federation(survey: Survey) -> None:
-    """Record Calico's federation and, with it, WireGuard. Without federation, WireGuard ends at the cluster."""
+    """Store Calico's federation and WireGuard settings in the survey, if RemoteClusterConfigurations exist."""
     if not (remotes := _calico_objects(survey, "remoteclusterconfigurations")):
         return
     survey.remotes["RemoteClusterConfigurations"] = {remote["metadata"]["name"] for remote in remotes}
@@ -232,7 +232,7 @@ def _read_aliases(survey: Survey, pods: Sequence[KubeObject]) -> None:
 
 
 def propose_identities(surveys: Sequence[Survey]) -> None:
-    """Replace Cilium's cluster names and ids that are unset or duplicate with free ones. The regions have names."""
+    """Draft free values for unset or duplicate Cilium cluster names and ids. The regions must be named first."""
     meshed = [survey for survey in surveys if "cluster_name" in survey.region]
     known_as = {survey.context: _names_in_others(survey, meshed) for survey in meshed}
     # Of two clusters with one name, the one that the others know by it keeps it.

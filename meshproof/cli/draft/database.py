@@ -31,7 +31,7 @@ ETCD_PORT = 2379
 
 
 def read_database(survey: Survey, wanted: Sequence[str]) -> None:
-    """Fill in `database` and `members`. `wanted` has NAMESPACE or NAMESPACE/SERVICE, or is empty for any database.
+    """Find a cluster's database, and store its settings and pods. `wanted` has NAMESPACE[/SERVICE]; empty for any.
 
     Raises:
         ProvisionError: several databases match, or none matches `wanted`.
@@ -80,7 +80,7 @@ def locality_region(survey: Survey) -> str:
 
 
 def _mapped_region(survey: Survey) -> str:
-    """Return the region tier that the init container of the vendor's operator makes of a node label, or ""."""
+    """Return the locality region that the CockroachDB operator's init container derives from a node label, or ""."""
     labels = {node["metadata"]["name"]: labels_of(node) for node in survey.nodes}
     for pod in survey.members:
         for mapping in _locality_mappings(pod):
@@ -104,7 +104,7 @@ def _locality_mappings(pod: KubeObject) -> list[KubeObject]:
 
 
 def start_flag(survey: Survey, *flags: str) -> str:
-    """Return a flag of `cockroach start`, with the variables that the manifest determines."""
+    """Return the value of one of `flags` in `cockroach start`, with literal variables expanded; "" if it is unset."""
     for pod in survey.members:
         container = database_container(pod["spec"], DatabasePlan())
         variables = literal_environment(container, pod["metadata"]["namespace"])
@@ -115,7 +115,7 @@ def start_flag(survey: Survey, *flags: str) -> str:
 
 
 def database_section(regions: Mapping[str, Survey]) -> Entries:
-    """Merge the clusters' databases; empty if there is none. A cluster that lacks the database gets a problem."""
+    """Return the `database` section merged from all clusters, or {}. A cluster without the database gets a problem."""
     found = {name: survey for name, survey in regions.items() if survey.members}
     if not found:
         return {}
@@ -134,7 +134,7 @@ def database_section(regions: Mapping[str, Survey]) -> Entries:
 
 
 def policy_section(regions: Mapping[str, Survey], database: Entries) -> PolicyDraft:
-    """Return the section that the add-on was given, or else the baseline."""
+    """Draft the `policy` section: from the annotation of policies that meshproof installed, or else a baseline."""
     survey = next(survey for survey in regions.values() if survey.members)
     clusters = [read_cluster_policies(survey) for survey in regions.values() if survey.members]
     with survey.reading(f"the annotation {POLICY_INTENT}"):
@@ -191,7 +191,7 @@ def _flow(source: str, target: str, ports: list[int], **options: bool) -> Entry:
 
 
 def _installed_intent(policies: Sequence[KubeObject]) -> PolicyPlan | None:
-    """Return the section that the add-on was given. Raises ValueError if it is invalid, or there are several."""
+    """Return the `policy` section in the policies' annotations, or None. Raises ValueError if invalid or ambiguous."""
     intents = set()
     for policy in policies:
         annotations = policy["metadata"].get("annotations") or {}
@@ -219,7 +219,7 @@ def _service_selector(survey: Survey) -> dict[str, str]:
 
 
 def _region_label(regions: Mapping[str, Survey]) -> str:
-    """Return the key of a label that has the region's name on any database pod, other than Kubernetes' own; or ""."""
+    """Return the key of a database pod label whose value is the region's name, except kubernetes.io keys; or ""."""
     keys = (
         key
         for name, survey in regions.items()

@@ -24,7 +24,7 @@ from meshproof.probes.observers.dns.discovery import (
 
 
 def read_dns(survey: Survey) -> None:
-    """Fill in `dns`, the region's DNS addresses and the Corefile. Raises ProbeError."""
+    """Store a cluster's DNS settings, DNS addresses and Corefile in the survey. Raises ProbeError."""
     servers = find_cluster_dns(survey.cluster)
     if servers.address is None:
         raise ProbeError("no Service is marked as cluster DNS; set dns_address and dns.namespace")
@@ -69,7 +69,7 @@ def _custom_gke_domain(survey: Survey, servers: ClusterDns) -> str:
 
 
 def relate_dns(surveys: Sequence[Survey]) -> None:
-    """Derive the cluster domains, and whether ClusterIPs are routed, from what the clusters forward."""
+    """Draft each cluster's domain, and whether ClusterIPs are routed, from the DNS forwarding rules of all clusters."""
     forwards = [forward for survey in surveys for forward in zone_forwards(survey.corefile)]
     forwarded = {f".{forward.zone}".rpartition(".svc.")[2].lstrip(".") for forward in forwards} - {CLUSTER_DOMAIN}
     targets = {str(address) for forward in forwards for address, _port in forward.forward.targets}
@@ -87,7 +87,7 @@ def relate_dns(surveys: Sequence[Survey]) -> None:
 
 
 def _joined_domains(survey: Survey) -> list[str]:
-    """Return the custom cluster domains in the join list, which has them even before any cluster forwards them."""
+    """Return the cluster domains, other than cluster.local, in the --join addresses of a cluster's database."""
     domains = re.findall(r"\.svc\.([a-z0-9.-]+)", start_flag(survey, "--join"))
     return sorted(set(map(normalize_dns_name, domains)) - {CLUSTER_DOMAIN})
 

@@ -25,17 +25,17 @@ MISSING = Entry(None, "TODO: could not be determined")
 
 
 def observed(value: object, source: str) -> Entry:
-    """Mark a value that was read from `source`."""
+    """Return a YAML entry with the comment "observed: SOURCE", for a value that was read from the clusters."""
     return Entry(value, f"observed: {source}")
 
 
 def estimated(value: object, basis: str) -> Entry:
-    """Mark a value that the API does not expose and that was inferred from `basis`."""
+    """Return a YAML entry with the comment "estimated: BASIS", for a value that the API does not expose."""
     return Entry(value, f"estimated: {basis}")
 
 
 def assumed(value: object, reason: str) -> Entry:
-    """Mark a value that does not come from the clusters."""
+    """Return a YAML entry with the comment "assumed: REASON", for a value that does not come from the clusters."""
     return Entry(value, f"assumed: {reason}")
 
 

@@ -110,7 +110,7 @@ def draft_environment(
     tier: str = "probes",
     login: Mapping[str, str] | None = None,
 ) -> Draft:
-    """Describe the clusters, whose `region` is their context. After a failed read, the text may not be valid.
+    """Read the clusters and draft an environment file. After a failed read, the draft may not be valid.
 
     `tier` and `login` are the values of the keys `tier` and `database.access`.
 
@@ -160,7 +160,7 @@ def _join(blocks: Iterable[Sequence[str]]) -> str:
 
 
 def _fitted_policy(policy: PolicyDraft, sections: list[list[str]], regions: Mapping[str, Survey]) -> PolicyDraft:
-    """Read and evaluate the policies as a run with these sections would."""
+    """Return the drafted `policy` section, adjusted to what the clusters' network policies allow."""
     if not policy.enabled:
         return policy
     try:
@@ -184,7 +184,7 @@ def dns_label(text: str) -> str:
 
 
 def _survey_all(clusters: Sequence[Cluster], databases: Sequence[str]) -> list[Survey]:
-    """Survey all clusters, and the native ones again if any has Cluster Mesh: untunnelled Cilium looks native."""
+    """Read all clusters. If any has Cluster Mesh, read the seemingly native ones again, as Cilium without a tunnel."""
     surveys = [survey for _, survey in map_concurrently(partial(_survey, databases=databases), clusters)]
     kinds = [survey.cni.get("kind", MISSING).value for survey in surveys]
     if Cni.CILIUM_CLUSTERMESH.value not in kinds:
@@ -237,7 +237,7 @@ def _relate_ipv6(surveys: Sequence[Survey]) -> None:
 
 
 def _compare_localities(surveys: Sequence[Survey]) -> None:
-    """Note each cluster whose --locality names another cluster's region. A run would accept swapped ones."""
+    """Add a problem to each survey whose database's --locality names the region of another cluster's nodes."""
     regions = {name for survey in surveys for name in survey.node_values(REGION_LABEL)}
     for survey in surveys:
         if (own := survey.node_values(REGION_LABEL)) and (locality := locality_region(survey)) in regions - own - {""}:
@@ -257,7 +257,7 @@ def _count_remotes(surveys: Sequence[Survey]) -> None:
 
 
 def _name_regions(surveys: Sequence[Survey]) -> dict[str, Survey]:
-    """Name the regions by the first source with distinct names, localities first, as DB-FORM-003 compares them."""
+    """Return the surveys by region name, from the first distinct source: --locality, node label, context, number."""
     sources = (
         [observed(locality_region(survey), "the database's --locality") for survey in surveys],
         [observed(min(survey.node_values(REGION_LABEL), default=""), REGION_LABEL) for survey in surveys],

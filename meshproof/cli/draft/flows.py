@@ -22,7 +22,7 @@ from meshproof.model.plan import CLIENT, DATABASE, AllowedFlow, Cni
 
 @dataclass
 class PolicyDraft:
-    """The `policy` section.
+    """The `policy` section of a drafted environment file: roles, and the flows allowed between them.
 
     Attributes:
         options: its other keys.
@@ -86,7 +86,7 @@ def _narrow(fitted: PolicyDraft, required: RequiredConnections, flow: AllowedFlo
 
 
 def _partly_closed(required: RequiredConnections, role: str, targets: tuple[str, ...], port: int) -> Iterator[str]:
-    """Yield a note if a port is denied only from some regions, which `policy.allow` cannot state."""
+    """Yield a note if network policy denies a role a database port from only some regions."""
     pairs = product(_regions(required), targets)
     if denied := [f"{a} to {b}" for a, b in pairs if _is_closed(required, role, [a], b, port)]:
         yield (
@@ -96,7 +96,7 @@ def _partly_closed(required: RequiredConnections, role: str, targets: tuple[str,
 
 
 def _is_closed(required: RequiredConnections, role: str, sources: list[str], target: str, port: int) -> bool:
-    """Return whether policy closes a database port to a role. RPC between members counts as open, for a run to test."""
+    """Return whether network policy denies a role's pods in `sources` a database port. Never for members' RPC."""
     if role == CLIENT:
         if any(required.lists_each_pod(source, target) for source in sources):
             return False
@@ -108,7 +108,7 @@ def _is_closed(required: RequiredConnections, role: str, sources: list[str], tar
 
 
 def _place_clients(fitted: PolicyDraft, required: RequiredConnections, probe_namespace: str) -> None:
-    """Narrow the role `client` to some namespaces, if policy admits its label only there."""
+    """Limit the drafted role `client` to certain namespaces, if network policy admits its label only from those."""
     namespaces: set[str] = set()
     is_narrower = False
     for region in _regions(required):
@@ -139,7 +139,7 @@ def _admitted_namespaces(required: RequiredConnections, region: str) -> list[str
 
 
 def _add_remote_cidrs(fitted: PolicyDraft, required: RequiredConnections) -> None:
-    """Declare the remote pod CIDRs that policy admits. Without a mesh, no label crosses clusters."""
+    """Add roles and flows to the draft for the remote pod CIDRs that network policy lets talk to the database."""
     count = len(fitted.allow)
     for region in _regions(required):
         role = f"pods-outside-{region}"

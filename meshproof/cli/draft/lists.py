@@ -26,7 +26,7 @@ _CILIUM_ENDPOINT = field_mask(status=field_mask("networking"))
 
 
 def _reduce_pod(pod: KubeObject) -> KubeObject:
-    """Reduce a pod to what the drafts read. Database and DNS cache pods keep their variables and volumes."""
+    """Strip a pod to the fields that `meshproof init` reads. Database and DNS cache pods are kept whole."""
     if runs_database(pod) or find_node_cache([pod]):
         return trim(pod)
     return summarize(pod, _POD)
@@ -41,14 +41,14 @@ _REDUCTIONS: dict[str, Transform] = {
 
 @dataclass(frozen=True, eq=False)
 class CachingCluster:
-    """A `Cluster` that keeps its lists. A copy with another `region` shares them."""
+    """A wrapper of a `Cluster` client that caches list results. A copy with another `region` shares the cache."""
 
     region: str
     client: Cluster
     lists: dict[tuple[object, ...], list[KubeObject]] = field(default_factory=dict)
 
     def items(self, path: str, **query: str) -> list[KubeObject]:
-        """Return a collection's items, listed once unless that failed. With a `query`, objects are kept whole."""
+        """Return a collection's items, cached after the first success. Without a `query`, fields may be stripped."""
         key = (path, *query.items())
         if key not in self.lists:
             transform = trim if query else _REDUCTIONS.get(path, trim)

@@ -33,7 +33,7 @@ _ANY_ADDRESS = IPv4Address("192.0.2.2")
 
 @dataclass(frozen=True)
 class ClusterPolicies:
-    """The policies that are cluster-wide or in the database's namespace.
+    """A cluster's network policies that are cluster-wide or in the database's namespace.
 
     Attributes:
         matches: a snapshot with one policy, and a database pod that the policy selects.
@@ -44,7 +44,7 @@ class ClusterPolicies:
 
     @property
     def directions(self) -> set[Direction]:
-        """The traffic directions in which a database pod is selected."""
+        """The directions, ingress or egress, for which some network policy selects a database pod."""
         return {direction for match in self.matches for direction in _directions(*match)}
 
     def selects_by(self, key: str) -> bool:
@@ -57,7 +57,7 @@ class ClusterPolicies:
 
 
 def read_cluster_policies(survey: Survey) -> ClusterPolicies:
-    """Match each policy with `survey.members`, by the semantics of its API group. A failed read adds a problem."""
+    """Read a cluster's network policies, and find those that select database pods. A failed read adds a problem."""
     cluster, namespace = survey.context, survey.members[0]["metadata"]["namespace"]
     objects = tuple(_list_policies(survey, namespace))
     if not objects:

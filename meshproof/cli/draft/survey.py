@@ -30,7 +30,7 @@ _COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-proxy")
 
 @dataclass
 class Survey:
-    """A cluster's objects and the entries derived from them. `cluster.region` is the name of its context.
+    """What `meshproof init` has read from one cluster, and the environment file entries drafted from that.
 
     Attributes:
         cluster: a `CachingCluster`, so most `pods` have only some of their fields.
@@ -113,7 +113,7 @@ class Survey:
 
 
 class SurveyedClusters(Clusters):
-    """Lets an observer read the surveyed clusters under the names of their regions."""
+    """API clients by region name that reuse the lists which `meshproof init` has already fetched."""
 
     def __init__(self, fleet: Fleet, regions: Mapping[str, Survey]) -> None:
         super().__init__(fleet, "init")

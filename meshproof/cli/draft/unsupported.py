@@ -28,7 +28,7 @@ STILL_VERIFIED = ("DB-FORM-001", "DB-FORM-010", "DB-FORM-011", "DB-FORM-013", "D
 
 
 def describe_unsupported(surveys: Iterable[Survey]) -> Iterator[str]:
-    """Yield a sentence for each design that cannot be verified, and then one on what a run can still answer."""
+    """Yield a sentence for each unsupported database setup, such as hostNetwork, then one on what can be verified."""
     designs = grouped((design, survey.context) for survey in surveys for design in _designs(survey))
     for design, contexts in designs.items():
         yield f"meshproof cannot verify this design: in {format_list(contexts)}, the database's pods {design}."
@@ -54,7 +54,7 @@ def _designs(survey: Survey) -> Iterator[str]:
 
 
 def _advertises_host_port(pod: KubeObject) -> bool:
-    """Return whether a database pod has a host port and advertises its node's address. Neither alone proves that."""
+    """Return whether a database pod both has a host port and advertises its node's address or name."""
     container = database_container(pod["spec"], DatabasePlan())
     ports = container.get("ports") or ()
     if not any(port.get("hostPort") for port in ports):

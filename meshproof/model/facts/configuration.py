@@ -122,7 +122,7 @@ class MeshConfiguration(FactFamily):
     """The BGPFilters. They only name the cause of a missing route, so one that could not be read is no gap."""
 
     def identity(self, region: str) -> MeshIdentity | None:
-        """Return the first identity of a region; None if its configuration was not read."""
+        """Return the mesh identifiers and settings of a region's cluster; None if its configuration was not read."""
         return next((identity for identity in self.identities if identity.region == region), None)
 
 

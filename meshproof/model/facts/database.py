@@ -65,7 +65,7 @@ class DatabaseNode:
 
     @property
     def has_descriptor(self) -> bool:
-        """False if only its liveness record is known: address, locality and version come by gossip, and expire."""
+        """Whether the node's address, locality or version is known. These come by gossip, and expire."""
         return bool(self.advertised or self.locality or self.version)
 
 
@@ -97,7 +97,7 @@ class Gateway:
     shows_fault: bool = False
 
     def with_error(self, message: str, code: str) -> Self:
-        """Add an error, unless there is an earlier one."""
+        """Return a copy with this error message and SQLSTATE, or the same result if it already has an error."""
         return self if self.detail else replace(self, detail=message, code=code)
 
 
@@ -166,7 +166,7 @@ class Placement:
 
 
 def count_ranges(units: Iterable[Placement]) -> int:
-    """Return the number of ranges that some units stand for."""
+    """Return the total number of ranges in these placements."""
     return sum(unit.count for unit in units)
 
 

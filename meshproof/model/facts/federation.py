@@ -59,7 +59,7 @@ class RemoteCluster:
 
     @property
     def reconnect_was_slow(self) -> bool:
-        """Whether only the read after the TCP and TLS handshakes timed out, beside a connection that works.
+        """Whether the connection is up and ready, but a new test connection timed out on its read after the handshakes.
 
         `reconnect_error` is the first step of Cilium's `troubleshoot` that failed.
         """

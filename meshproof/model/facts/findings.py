@@ -53,7 +53,7 @@ def gap_findings(gaps: Iterable[Gap], *parts: str) -> list[Finding]:
 
 
 def node_gap(node: Node, what: str, gaps: Iterable[Gap]) -> Finding:
-    """Return the finding for an unobserved node, with the probe or API error if there is one."""
+    """Return the gap finding for a node on which `what` was not observed, with its own or its region's error."""
     regional = [gap for gap in gaps if gap.region == node.region]
     own = [gap for gap in regional if gap.node == node.name]
     gap = next(iter(own or regional), Gap(node.region, what, "nothing was observed"))
@@ -63,7 +63,7 @@ def node_gap(node: Node, what: str, gaps: Iterable[Gap]) -> Finding:
 def missing_node_gaps(
     nodes: Iterable[Node], observed: Container[NodeKey], what: str, gaps: Collection[Gap]
 ) -> list[Finding]:
-    """Return the `node_gap` of each node that is not in `observed`."""
+    """Return a gap finding for each node that is not in `observed`. `what` names the missing facts."""
     return [node_gap(node, what, gaps) for node in nodes if (node.region, node.name) not in observed]
 
 
@@ -74,7 +74,7 @@ def describe_endpoint(endpoint: ProbeEndpoint) -> Subject:
 
 
 def remote_ref(plan: Plan, name: str) -> Subject:
-    """Refer to a cluster by the name that remote clusters use for it. An unknown name has no place."""
+    """Return a finding's subject for a cluster's name in the mesh, located in its region if the plan has it."""
     return Subject(name, *(RegionRef(region.name) for region in plan.regions if mesh_name(region) == name))
 
 

@@ -42,7 +42,7 @@ class Gap:
 
     @classmethod
     def of(cls, region: str, subject: str, error: object, parts: tuple[str, ...] = (), node: str = "") -> Gap:
-        """Return the gap that an exception or an error message leaves."""
+        """Return a gap for `subject`, caused by an exception or an error message."""
         shows_fault = isinstance(error, MeshproofError) and error.shows_fault
         return cls(region, subject, str(error), parts, gap_reason(error), node, shows_fault=shows_fault)
 
@@ -61,7 +61,7 @@ class Gap:
         return Finding(subject, "to be observed", self.error, reason=self.reason)
 
     def as_error(self, context: str = "") -> ObservationError:
-        """Return an error with the same reason, for what depends on the missing fact. `context` precedes the text."""
+        """Return the gap as an ObservationError with the same reason, and with `context` before its message."""
         return ObservationError(context + self.error, self.reason)
 
 
@@ -91,22 +91,22 @@ class FactFamily:
 
     @classmethod
     def require_parts(cls, names: Iterable[str]) -> None:
-        """Raise ValueError unless each name is a part."""
+        """Raise ValueError unless each name is a field of this fact family or one of its `EXTRA_PARTS`."""
         if unknown := set(names) - cls.parts():
             expected = ", ".join(sorted(cls.parts()))
             raise ValueError(f"{cls.__name__} has no part {min(unknown)!r}: expected one of {expected}")
 
     def gaps_in(self, *parts: str) -> list[Gap]:
-        """Return the gaps in one of these parts, and those of the whole family. Raises ValueError."""
+        """Return the gaps that affect one of these parts or the whole family. Raises ValueError for an unknown part."""
         return select_gaps(self.gaps, *parts)
 
     def gaps_naming(self, *parts: str) -> list[Gap]:
-        """Return the gaps in one of these parts, without those of the whole family. Raises ValueError."""
+        """Return the gaps limited to one of these parts, not those of the whole family. Raises as `gaps_in`."""
         return [gap for gap in self.gaps_in(*parts) if gap.parts]
 
 
 class FamilyGaps(tuple[Gap, ...]):
-    """The value of `FactFamily.gaps`. It knows its family, so that names are verified even if there is no gap."""
+    """The tuple in `FactFamily.gaps`. It knows its family, so that part names are validated even without gaps."""
 
     family: type[FactFamily]
 
@@ -129,7 +129,7 @@ def select_gaps(gaps: Iterable[Gap], *parts: str) -> list[Gap]:
 
 @dataclass(frozen=True)
 class Confirmation:
-    """The mark of a second observation, taken beside a control because the first had failed.
+    """The record that a failed observation was repeated beside a control: how the first and the control failed.
 
     A failure is confirmed only if it repeats while the control passes. Verdicts report both observations, so that an
     intermittent fault remains visible.
@@ -143,5 +143,5 @@ class Confirmation:
     control_failure: str = ""
 
     def describe(self, second: str) -> str:
-        """Return the second observation together with the first and the control."""
+        """Return the text of the second observation, followed by the results of the first and of the control."""
         return f"{second} (first attempt: {self.first}; control: {self.control_failure or 'passed'})"

@@ -72,7 +72,7 @@ class ExcludedNode:
 
 
 def _convert_former_flags(stored: Any) -> Any:
-    """Read an `ExcludedNode` of a recording that has the fields `full`, `absent` and `unexpected`."""
+    """Convert the former fields `full`, `absent` and `unexpected` of a recorded `ExcludedNode` to current ones."""
     if not isinstance(stored, dict):
         return stored
     fields = {key: value for key, value in stored.items() if key not in ("full", "absent", "unexpected")}
@@ -156,30 +156,30 @@ class Inventory(FactFamily):
         return {cluster.region for cluster in self.unreachable} - {node.region for node in self.nodes}
 
     def in_listed_regions(self, gaps: Iterable[Gap]) -> list[Gap]:
-        """Return the gaps outside the unreachable regions, as `reference_gaps` for a check that ignores those."""
+        """Return the gaps except those of the unreachable regions of which no node is known."""
         unlisted = self.unlisted_regions
         return [gap for gap in gaps if gap.region not in unlisted]
 
     @property
     def counted_nodes(self) -> tuple[Node, ...]:
-        """The verified nodes, and the other planned ones that are up or needed."""
+        """The verified nodes, plus the excluded ones that count towards `node_count` and are up or needed."""
         planned = (entry for entry in self.excluded_nodes if entry.planned)
         return (*self.nodes, *(entry.node for entry in planned if entry.node.needed_because or not entry.is_down))
 
     @property
     def present_nodes(self) -> tuple[Node, ...]:
-        """The counted nodes, and the unplanned ones that are up. An excluded node keeps its role, as a reflector."""
+        """The `counted_nodes`, plus all other excluded nodes that are up: these keep roles such as route reflector."""
         unplanned = (excluded for excluded in self.excluded_nodes if not excluded.planned)
         return (*self.counted_nodes, *(excluded.node for excluded in unplanned if not excluded.is_down))
 
     @property
     def running_nodes(self) -> tuple[Node, ...]:
-        """The verified nodes, and the other planned ones that are up."""
+        """The verified nodes, plus the excluded ones that count towards `node_count` and are up."""
         return (*self.nodes, *(entry.node for entry in self.excluded_nodes if entry.planned and not entry.is_down))
 
     @property
     def absent_nodes(self) -> tuple[ExcludedNode, ...]:
-        """The nodes to which no session and no route is expected."""
+        """The excluded nodes that are down, to which no BGP session and no route is expected."""
         return tuple(entry for entry in self.excluded_nodes if entry.is_down)
 
     @property

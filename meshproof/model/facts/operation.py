@@ -101,7 +101,7 @@ class Operation:
 
     @property
     def data(self) -> str:
-        """The name of the workload's table, or "canary NAME"."""
+        """The data that the operation accesses: the name of the workload's table, or "canary NAME"."""
         return self.key if self.is_canary else _TABLES[self.op_type]
 
     @property

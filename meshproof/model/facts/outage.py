@@ -147,13 +147,13 @@ class RangeSample:
 
     @classmethod
     def of(cls, at: float, region: str, count: ReplicationCount) -> "RangeSample":
-        """Take the fields of the same names from a count."""
+        """Return a node's replication metrics in `count` as a sample, read from `region` at the time `at`."""
         return cls(at, region, **{attribute.name: getattr(count, attribute.name) for attribute in fields(cls)[2:]})
 
 
 @dataclass(frozen=True)
 class PodState:
-    """The fields of a `DatabasePod` that are polled."""
+    """The identity, readiness and restart count of a database pod in one sample during an outage."""
 
     name: str
     uid: str
@@ -203,7 +203,7 @@ class Impact:
 
     @property
     def databases(self) -> tuple[str, ...]:
-        """The names in `lost`."""
+        """The names of the databases that are predicted to lose quorum in some range."""
         return tuple(name for name, _ in self.lost)
 
 
@@ -226,7 +226,7 @@ class PodTermination:
 
 @dataclass(frozen=True)
 class CheckedHistory:
-    """The result for a history that was checked in parts, because it is too long to keep.
+    """The consistency result of an SQL operation history that was checked in parts, being too long to keep.
 
     Attributes:
         acknowledged: the number of acknowledged writes.
@@ -304,6 +304,6 @@ class Outage(FactFamily):
         return next((event.at for event in self.events if event.milestone is milestone), None)
 
     def times(self, *milestones: Milestone) -> list[float]:
-        """Return the times of milestones that are known to be recorded. Raises KeyError."""
+        """Return the time (monotonic seconds) of each milestone. Raises KeyError if one was not reached."""
         reached = {event.milestone: event.at for event in self.events}
         return [reached[milestone] for milestone in milestones]

@@ -275,7 +275,7 @@ class Participant:
 
     @property
     def ip(self) -> IpAddress:
-        """The address in `family`."""
+        """The address that is probed: the IPv6 one if `family` is 6 and there is one, otherwise the IPv4 one."""
         return self.ipv6_address if self.family == 6 and self.ipv6_address else self.address
 
 
@@ -412,7 +412,7 @@ class Enforcement(FactFamily):
 
 @dataclass(frozen=True)
 class PolicyRemoval(FactFamily):
-    """The same flows of test pods, in the same order, at three stages of a temporary NetworkPolicy that denies them.
+    """The results of the same test pod flows before, during and after a temporary NetworkPolicy that denies them.
 
     Attributes:
         before: the policy does not exist yet.

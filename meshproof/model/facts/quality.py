@@ -18,7 +18,7 @@ DIAL_TIMEOUT_S = 4.0
 
 @dataclass(frozen=True)
 class NodePair:
-    """A direction between the pods of two nodes, each given as (region, name), or with `on_host` between the nodes."""
+    """A source and a target node, each as (region, name). Traffic is between their pods, unless `on_host` is set."""
 
     source: tuple[str, str]
     target: tuple[str, str]
@@ -32,7 +32,7 @@ class NodePair:
 
 @dataclass(frozen=True)
 class LossSample:
-    """One round of TCP flows, each from its own source port, and of UDP echoes.
+    """The packet loss between two nodes in one round of UDP echoes and TCP flows, each from its own source port.
 
     Attributes:
         delivered: the flows whose data was acknowledged.
@@ -105,7 +105,7 @@ class TcpEnd:
 
 @dataclass(frozen=True)
 class PayloadComparison:
-    """The bytes of all completed transfers of a pair, and how many of them differed from those that were sent."""
+    """The number of bytes that completed transfers between two nodes delivered, and how many arrived changed."""
 
     pair: NodePair
     compared: int
@@ -114,7 +114,7 @@ class PayloadComparison:
 
 @dataclass(frozen=True)
 class ThroughputSample:
-    """The best of a pair's transfers, in bytes per second.
+    """The throughput of the best TCP transfer between two nodes, in bytes per second.
 
     Attributes:
         rate: over the time in which data was in flight.
@@ -147,7 +147,7 @@ class ThroughputSample:
         return self.rate * self._speedup((self.rounds - round_trips) * self.rtt)
 
     def path_factor(self, rtt: float) -> float:
-        """Return how much faster the transfer would have been on a path with this RTT, if that is shorter."""
+        """Return the factor by which the rate would rise with an RTT of `rtt` seconds; 1 unless that is shorter."""
         return self._speedup(self.rounds * max(0.0, self.rtt - rtt))
 
     def _speedup(self, saved: float) -> float:
@@ -172,7 +172,7 @@ class IdleSample:
 
 @dataclass(frozen=True)
 class HeartbeatSample:
-    """ICMP echo requests, one every `HEARTBEAT_INTERVAL_S`. A blackout is (Unix time, requests lost in a row)."""
+    """The counts of ICMP echoes sent every 0.1 s between two nodes. A blackout is (Unix time, losses in a row)."""
 
     pair: NodePair
     sent: int
@@ -182,7 +182,7 @@ class HeartbeatSample:
 
 @dataclass(frozen=True)
 class IdleConnections(FactFamily):
-    """Connections that were opened at the start of the run and first used at its end, and the heartbeat meanwhile."""
+    """The results of connections that stayed idle for the whole run, and of the ICMP heartbeat in that time."""
 
     EXTRA_PARTS = ("idle connections", "heartbeat")
 
@@ -336,18 +336,18 @@ class ServiceSample:
 
     @property
     def failures(self) -> int:
-        """The failed requests of all rounds."""
+        """The number of failed requests in all rounds."""
         return sum(failures for failures, _ in self.rounds)
 
     @property
     def trials(self) -> int:
-        """The requests of all rounds."""
+        """The number of requests in all rounds."""
         return sum(trials for _, trials in self.rounds)
 
 
 @dataclass(frozen=True)
 class ServicePropagation:
-    """The last request for a Service that the run has just created: from a node, or to the DNS server `pod` on it.
+    """The result of the last request for a new test Service: from a node, or to the DNS server `pod` on that node.
 
     Attributes:
         service: its ClusterIP and port, or its DNS name.

@@ -296,7 +296,7 @@ class ReachabilityMatrix(FactFamily):
 
 
 def scope_of(source: ProbeEndpoint, target: ProbeEndpoint) -> ProbeScope | None:
-    """Return the scope of two endpoints, or None for a pod and a node."""
+    """Return how two probe endpoints relate, such as pods of different clusters; None for a pod and a node."""
     if source.on_host or target.on_host:
         return ProbeScope.BETWEEN_HOSTS if source.on_host and target.on_host else None
     if source.region != target.region:
@@ -370,7 +370,7 @@ class RegionPairPerformance:
 
     @property
     def rtt_overhead(self) -> float | None:
-        """The seconds by which even the fastest pod flow is slower than the nodes' flows, whose paths differ too."""
+        """The lowest pod RTT minus the 90th percentile of the node RTT, in seconds; None if one was not measured."""
         if self.pod_rtt is None or self.node_rtt is None:
             return None
         return (self.pod_fastest or self.pod_rtt) - (self.node_slow or self.node_rtt)

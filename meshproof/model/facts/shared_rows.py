@@ -23,7 +23,7 @@ Table = TypeVar("Table")
 
 @dataclass(frozen=True)
 class RowGroup(Generic[Row]):
-    """Rows of one region, with an empty `node`. `nodes` is a hexadecimal bitmap: bit i is `SharedRows.nodes[i]`."""
+    """Table rows that several nodes of a region share. Bit i of the hex bitmap `nodes` is `SharedRows.nodes[i]`."""
 
     nodes: str
     rows: tuple[Row, ...]
@@ -31,7 +31,7 @@ class RowGroup(Generic[Row]):
 
 @dataclass(frozen=True)
 class SharedRows(Generic[Row]):
-    """The rows of all nodes, grouped by the nodes that have them.
+    """The table rows (such as routes) of all nodes, each stored once with the nodes that have it.
 
     Iteration restores every row of every node, which takes quadratic time. Use the functions of this module instead.
     """
@@ -131,7 +131,7 @@ def node_tables(
 
 
 def equivalent_nodes(nodes: Iterable[NodeKey], *tables: dict[NodeKey, Any]) -> list[list[NodeKey]]:
-    """Group the nodes of each region that share their objects in results of `node_tables`.
+    """Group the nodes of each region that have the same table object in every one of `tables` (see `node_tables`).
 
     One result then holds for a whole group. Nodes without an entry in the first result are left out.
     """
@@ -149,7 +149,7 @@ def changed_rows(
     relevant: Callable[[Row], bool],
     ignored: Set[NodeKey],
 ) -> tuple[tuple[Row, ...], tuple[Row, ...]]:
-    """Return both tables without each node's rows of a `key` for which the node has the same rows in both.
+    """Return (old rows, new rows) for each node and `key` whose rows differ between the two tables.
 
     Rows that are not `relevant` and the `ignored` nodes are left out too.
     """

@@ -207,13 +207,13 @@ class Tls(FactFamily):
 
     @property
     def first_expiry(self) -> datetime | None:
-        """The earliest end of validity among all observed and planned certificates, apart from `replaced_cas`."""
+        """The earliest expiry of the observed and planned certificates, except `replaced_cas`; None without any."""
         in_use = set().union(*self._bundles) - self.replaced_cas
         return min((certificate.not_after for certificate in in_use), default=None)
 
     @property
     def replaced_cas(self) -> set[Certificate]:
-        """The CAs that a rotation has left behind. CockroachDB's procedure keeps the old CA in ca.crt.
+        """The old CA certificates that are still in a bundle after a rotation, but are no longer needed.
 
         Each file with such a CA also has a valid one that ends later. That one has the same key, or else no observed
         certificate is signed with the old key.

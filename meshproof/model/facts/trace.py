@@ -32,7 +32,7 @@ class TracedFlow:
 
 @dataclass(frozen=True)
 class CapturePoint:
-    """One direction, as the node sees it, of a node's uplinks or of the interfaces of its pods."""
+    """A place of packet capture on a node: its uplinks or its pods' interfaces, in one direction."""
 
     region: str
     node: str
@@ -139,7 +139,7 @@ class TtlProbes:
 
 @dataclass(frozen=True)
 class OtherPaths:
-    """The paths between one end of a flow and the other nodes of the far end's cluster, for the same traffic."""
+    """The numbers of working and failing paths between one end of a flow and the other nodes at its far end."""
 
     working: int = 0
     failing: int = 0
@@ -147,7 +147,7 @@ class OtherPaths:
 
 @dataclass(frozen=True)
 class Trace:
-    """The captures of one flow or, if it has `ttl`, its probes with a low TTL.
+    """The trace of one failed flow: its packet captures or, if `ttl` is set, its probes with a low TTL.
 
     Attributes:
         controls: flows of the probe pods on the same nodes. They show what is observable.

@@ -80,7 +80,7 @@ class DatabasePod:
     node_state: State | None = None
 
     def on_down_node(self, state: State) -> Self:
-        """Return the pod as it is on a node in this state, whatever its own status says."""
+        """Return a copy of the pod that is not Ready, with `state` as the state of its node."""
         return replace(self, ready=False, node_state=state)
 
 

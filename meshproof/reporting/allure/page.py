@@ -43,7 +43,7 @@ _INSTALL_NODE = f"install Node.js {MIN_NODE_VERSION} or later with npm, or pass 
 
 
 def build_allure(run: FinishedRun) -> Path:
-    """Write `ALLURE_PAGE` in the run folder and return its path. On a ReportError, an earlier page is unchanged."""
+    """Build a run's Allure report as one HTML page in its folder, and return the path. Raises ReportError."""
     target = run.folder / ALLURE_PAGE
     # A new directory every time: in a used one, Allure leaves the previous report on top.
     with write_errors(target), TemporaryDirectory(prefix="meshproof-allure-") as scratch:
@@ -87,7 +87,7 @@ def _offline(path: Path) -> str:
 
 
 def render_history(run: FinishedRun) -> str:
-    """Return one JSON line per earlier run of the environment in the same directory, oldest first.
+    """Return Allure's history: one JSON line per earlier run of the same environment, oldest first.
 
     Live runs and replays have separate histories. Unreadable runs are left out.
     """

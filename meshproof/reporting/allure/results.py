@@ -54,7 +54,7 @@ CATEGORIES = [
 
 
 def render_results(run: FinishedRun) -> dict[str, bytes]:
-    """Return the files of a results directory by name. Raises OSError if evidence is unreadable."""
+    """Return the files of a run's Allure results directory, by name. Raises OSError if evidence is unreadable."""
     files = {
         "environment.properties": _properties(run_properties(run.compliance)).encode(),
         "categories.json": json.dumps(CATEGORIES).encode(),
@@ -82,7 +82,7 @@ def render_results(run: FinishedRun) -> dict[str, bytes]:
 
 
 def _arrange(results: Sequence[TestResult], compliance: Compliance) -> None:
-    """Move the tests in time. Allure numbers them by their starts, and takes their whole span as the run's duration."""
+    """Shift the tests' times so that Allure keeps their order, and shows the run's true duration."""
     for position, result in enumerate(results):
         result.start += position
         result.stop += position
@@ -93,14 +93,14 @@ def _arrange(results: Sequence[TestResult], compliance: Compliance) -> None:
 
 
 def remove_results(folder: Path) -> None:
-    """Delete the results of an earlier run, which Allure would show as retries."""
+    """Delete meshproof's earlier Allure results from a folder, because Allure would show them as retries."""
     for path in folder.glob(f"{PREFIX}*"):
         if re.search(r"-(result|attachment)\.\w+$", path.name):
             path.unlink()
 
 
 def allure_tests(compliance: Compliance) -> Iterator[TestResult]:
-    """Yield the result of each requirement, and that of the gate if the run had an error. None has attachments."""
+    """Yield an Allure test, without attachments, for each requirement, and one for the gate after a run error."""
     if error := gate_error(compliance):
         labels = {LabelType.EPIC: "Gate", LabelType.SUITE: "Gate", LabelType.SEVERITY: "blocker"}
         details = StatusDetails(message=f"run-error: {error}")
@@ -159,7 +159,7 @@ def _step(compliance: Compliance, row: RequirementEntry, check: CheckEntry) -> T
 
 
 def _interval(compliance: Compliance, seconds: float) -> dict[str, int]:
-    """Return Unix times in milliseconds. Only durations are recorded, so everything starts with the run."""
+    """Return the start and stop of an Allure test of `seconds`, in Unix milliseconds. All start with the run."""
     start = int(compliance.run.start.timestamp() * 1000)
     return {"start": start, "stop": start + round(seconds * 1000)}
 

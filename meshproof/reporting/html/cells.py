@@ -12,7 +12,7 @@ _TESTED = (Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE, Outcome.WAIVED)
 
 @dataclass(frozen=True)
 class Observation:
-    """What was measured at one place.
+    """A measured value to show in the HTML report, before it gets a colour.
 
     Attributes:
         deviates: a probe was lost, or a value is not the planned one. A check may still accept that.
@@ -36,27 +36,27 @@ class Cell:
 
 @dataclass(frozen=True)
 class Decisions:
-    """The results of those requirements that evaluated one kind of observation in a run."""
+    """The results of the requirements that decide the colours of one figure or matrix in the HTML report."""
 
     rows: tuple[RequirementEntry, ...]
 
     @classmethod
     def of(cls, compliance: Compliance, ids: Collection[str]) -> Self:
-        """Return the results of those of the requirements that were tested. The others say nothing."""
+        """Select the results of the requirements `ids` from a run, leaving out those that were not tested."""
         return cls(tuple(row for row in compliance.requirements if row.id in ids and row.verdict in _TESTED))
 
     def without(self, identifier: str) -> Self:
-        """Return the results of the other requirements."""
+        """Return a copy without the result of the requirement `identifier`."""
         return type(self)(tuple(row for row in self.rows if row.id != identifier))
 
     @property
     def mark(self) -> Mark:
-        """The worst mark of the requirements; neutral if there are none."""
+        """The worst mark ("failed" to "ok") among these requirements; "neutral" if there are none."""
         return worst_mark(row.mark for row in self.rows)
 
     @property
     def worst(self) -> RequirementEntry | None:
-        """The first requirement with the worst mark."""
+        """The first of these requirements that has the worst mark; None if there are none."""
         return next((row for row in self.rows if row.mark == self.mark), None)
 
     def marks_at(self, regions: Collection[str] = (), outage: str = "") -> list[MarkEntry]:

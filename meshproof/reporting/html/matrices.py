@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Matrix:
-    """One quantity by (source, target). A pair that was not measured has no cell.
+    """A table of one measured quantity by source and target, for regions and for nodes. Unmeasured pairs lack a cell.
 
     Attributes:
         rows: the rows and columns of `nodes`: (region, node), or (region, "N other nodes").
@@ -145,7 +145,7 @@ def _reachability(probes: list[Probe], healthy: set[int]) -> Observation:
 
 
 def _latency_matrix(performance: PathPerformance, decisions: Decisions) -> Matrix:
-    """Return the RTTs between regions (ms). Only a finding marks a link: a median does not show it too slow."""
+    """Return the matrix of round-trip times between regions, in ms. A cell deviates only if it has a finding."""
     cells = {}
     for pair in performance.pairs:
         ends = pair.source_region, pair.target_region

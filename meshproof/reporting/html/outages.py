@@ -36,7 +36,7 @@ TITLES = {
 
 @dataclass(frozen=True)
 class OutageRow:
-    """One outage.
+    """The row of one outage in the HTML report: its RTO, RPO, rejoin time and timeline.
 
     Attributes:
         rto: the worst among the regions that must remain available; None if there are none.
@@ -52,7 +52,7 @@ class OutageRow:
 
 
 def outage_rows(run: FinishedRun) -> list[OutageRow]:
-    """Return the outages: failures first, then by descending RTO."""
+    """Return the HTML report's row for each outage of a run: failures first, then by descending RTO."""
 
     def rank(outage: OutageEntry) -> tuple[bool, float]:
         cells = _rto(run.compliance, outage), _rpo(run.compliance, outage), _rejoin(run, outage)

@@ -68,7 +68,7 @@ EVALUATED_BY = {
 
 
 def render_html(run: FinishedRun) -> str:
-    """Return the page. Every value is escaped, and its Content Security Policy forbids all requests."""
+    """Return compliance.html of a run. Every value is escaped, and its Content Security Policy forbids requests."""
     script = (TEMPLATES / "page.js").read_text(encoding="utf-8")
     template = _environment().get_template("page.html.j2")
     return template.render(
@@ -144,7 +144,7 @@ def _counts(rows: Sequence[RequirementEntry]) -> str:
 
 
 def decisions_by_figure(compliance: Compliance) -> dict[str, Decisions]:
-    """Return the results for each key of `EVALUATED_BY`."""
+    """Return, for each figure and matrix of the HTML report, the requirement results that decide its colours."""
     decisions = {name: Decisions.of(compliance, ids) for name, ids in EVALUATED_BY.items()}
     if _refuted_survival(compliance) and decisions["survival"].mark == "ok":  # the placement must not look sufficient
         decisions["survival"] = Decisions(())
@@ -152,7 +152,7 @@ def decisions_by_figure(compliance: Compliance) -> dict[str, Decisions]:
 
 
 def _refuted_survival(compliance: Compliance) -> str:
-    """Return the sentence of the answer about survival, if that is no."""
+    """Return the report's sentence on why the database would not survive a region loss; "" unless it says so."""
     return "".join(
         answer.figure for answer in compliance.answers if (answer.question, answer.answer) == (SURVIVAL, Answer.NO)
     )
@@ -161,7 +161,7 @@ def _refuted_survival(compliance: Compliance) -> str:
 def key_figures(
     run: FinishedRun, plan: Plan, outages: Sequence[OutageRow], decisions: Mapping[str, Decisions]
 ) -> list[tuple[str, str, Cell]]:
-    """Return the label, the link target and the value of each figure."""
+    """Return (label, link target, cell) for each key figure of the HTML report, such as the worst RTO."""
     rto, row = _longest_rto(outages), decisions["rto"].worst
     if row and row.marks and rto.mark != worst_mark([rto.mark, row.mark]):
         rto = _figure(row, rto.text, rto.detail)
@@ -196,7 +196,7 @@ def _longest_rto(outages: Sequence[OutageRow]) -> Cell:
 
 
 def _worst(cells: Sequence[Cell]) -> Cell:
-    """Return the first cell with the worst mark, and count the outages."""
+    """Return the first of the outages' cells with the worst mark, with the number of outages in its tooltip."""
     if not cells:
         return Cell("neutral", "not measured", "no outage was recorded")
     mark = worst_mark(cell.mark for cell in cells)

@@ -31,7 +31,7 @@ _PEERS = {
 
 @dataclass(frozen=True)
 class AccessRow:
-    """The probed ports that should be open, and that were open, from one kind of peer to another.
+    """A row of the HTML report's access table: the intended and the observed open ports between two kinds of peer.
 
     `conclusive` counts the probes that passed, or that prove a denial.
     """
@@ -46,7 +46,7 @@ class AccessRow:
 
 
 def access_rows(intent: PolicyPlan, enforcement: Enforcement, compliance: Compliance) -> list[AccessRow]:
-    """Return the rows for all probes that the intent specifies: mismatches, then allowed and denied access."""
+    """Return the rows of the table of intended and observed access, with those that fail the gate first."""
     groups: defaultdict[tuple[str, str], dict[bool, list[ObservedFlow]]] = defaultdict(lambda: {True: [], False: []})
     for allowed in (True, False):
         for flow in flows_by_intent(enforcement, intent)[allowed]:

@@ -27,7 +27,7 @@ class Link:
 
     @property
     def broken(self) -> list[str]:
-        """The layers with a failure, lowest first."""
+        """The names of the link's layers, such as "BGP", that have a failure in either direction, lowest first."""
         return [name for name, cells in self.layers.items() if any(cell and cell.mark == "failed" for cell in cells)]
 
     @property
@@ -102,7 +102,7 @@ def _datastore_sessions(plan: Plan, federation: Federation) -> Iterable[tuple[Re
 def _session_cells(
     plan: Plan, sessions: Iterable[tuple[RegionPair, bool]], decisions: Decisions
 ) -> dict[RegionPair, Cell]:
-    """Return cells with the sessions up per region pair. A finding marks one too: counts hide rejected routes."""
+    """Return a cell "UP/TOTAL" of the sessions for each ordered pair of regions. A finding on the pair marks it."""
     states = grouped(sessions)
     cells = {}
     for a, b in combinations((region.name for region in plan.regions), 2):
@@ -116,7 +116,7 @@ def _session_cells(
 
 
 def down_by_region(fleet: Fleet, inventory: Inventory | None, decisions: Decisions) -> dict[str, Cell]:
-    """Say which regions are lost or unreachable, or have faulty nodes. `decisions` are those about nodes."""
+    """Return a cell for each region that is lost or unreachable, or has faulty nodes, marked by `decisions`."""
     observed = _node_counts(fleet.plan, inventory, decisions) | _faulty_nodes(inventory) if inventory else {}
     for cluster in (*(inventory.unreachable if inventory else ()), *fleet.unreachable):
         text = "region lost" if cluster.lost else "API unreachable"
@@ -125,7 +125,7 @@ def down_by_region(fleet: Fleet, inventory: Inventory | None, decisions: Decisio
 
 
 def _node_counts(plan: Plan, inventory: Inventory, decisions: Decisions) -> dict[str, Observation]:
-    """Return the node count of each region that has a finding, which is all that shows a deleted node."""
+    """Return the node count of each region that has a finding about nodes. Nothing else shows a deleted node."""
     counts = Counter(node.region for node in inventory.registered_nodes)
     return {
         region.name: Observation(pluralize(counts[region.name], "node"), f"see {NODES}", deviates=True)
@@ -147,7 +147,7 @@ def _faulty_nodes(inventory: Inventory) -> dict[str, Observation]:
 
 
 def place_regions(plan: Plan) -> dict[str, tuple[int, int]]:
-    """Return the centre of each region on an ellipse around (0, 0), in pixels."""
+    """Return each region's (x, y) in the topology diagram, in pixels, on an ellipse around (0, 0)."""
     count = len(plan.regions)
     angles = {region.name: (2 * index - 1) * pi / count for index, region in enumerate(plan.regions)}
     radius = max(175, 40 * count)

@@ -14,7 +14,7 @@ TEXT, MUTED, OK, FAILED = "#1c2329", "#59636e", "#0b5f9b", "#a63500"
 
 
 def draw_trace(trace: Trace, result: TraceResult) -> str:
-    """Return the document. Requests run to the right, and replies below them to the left."""
+    """Return a packet trace as an SVG document. Requests run to the right, and replies below them to the left."""
     shapes: list[str] = []
     for column, hop in enumerate(result.hops):
         shapes += _box(result, hop, column * (BOX + GAP))

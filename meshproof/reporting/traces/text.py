@@ -28,7 +28,7 @@ _POINTS = ("leaves the pod", "leaves the node", "reaches the node", "reaches the
 
 
 def format_trace(trace: Trace) -> Iterator[str]:
-    """Yield the summary, a line for each capture point or TTL, and the notes."""
+    """Yield the lines that describe a packet trace: its summary, one for each capture point or TTL, and notes."""
     result = analyse_trace(trace)
     yield summarize_trace(trace, result)
     rows = _describe_path(trace, result)
@@ -89,7 +89,7 @@ def name_hop(flow: TracedFlow, hop: Hop) -> str:
 
 
 def name_places(flow: TracedFlow, loss: Loss) -> list[str]:
-    """Return the names of the places that may lose the packets, as `name_hop` does."""
+    """Return the names of the pods or nodes, or "network", at which a traced flow may lose its packets."""
     if node := loss.transit_node:
         return [NodeRef(node.region, node.node)]
     return [name_hop(flow, hop) for hop in loss.hops]
@@ -126,7 +126,7 @@ def _describe_change(flow: TracedFlow, change: FieldChange) -> str:
 
 
 def _describe_point(trace: Trace, point: PointResult) -> tuple[str, str, str, str]:
-    """Return the event, its pod or node, the count, and the interface with the route that leads there."""
+    """Return a capture point's table row: the event, its pod or node, the packet count, interface and route."""
     reply, position = point.number >= FIRST_REPLY, point.number % FIRST_REPLY
     details = []
     if point.packets:

@@ -28,7 +28,7 @@ def describe_error(probe: TtlProbe) -> str:
 
 
 def describe_ttls(probes: TtlProbes) -> list[tuple[str, ...]]:
-    """Return a row for each direction and TTL: the probes, the answers to the flow, and those to the controls."""
+    """Return a table row for each direction and TTL: a label, the answers to the flow, and those to the controls."""
     rows: list[tuple[str, ...]] = []
     for name, all_sent in (("request", probes.requests), ("like a reply", probes.replies)):
         sent = usable_probes(all_sent)

@@ -124,7 +124,7 @@ class OutageSelection:
         return tuple(known[f"{experiment.mode.value}-{self.region}"] for experiment in default)
 
     def restrict(self, fleet: Fleet) -> Fleet:
-        """Return the fleet with the permissions of only a narrow selection. Raises as `experiments`."""
+        """Return the fleet, limited to any outages that `--outage` or `--region` names. Raises ProvisionError."""
         if not self.is_narrow:
             return fleet
         everywhere = tuple(region.name for region in fleet.plan.regions)  # any of them may be the primary
@@ -204,7 +204,7 @@ def missing_outage_verdict(requirement: str, fleet: Fleet, *, all_outages: bool)
 
 
 def unselected_outage_verdict(requirement: str, fleet: Fleet) -> Verdict:
-    """Return the not-tested verdict of a run whose `--outage` or `--region` selects no experiment for it."""
+    """Return the not-tested verdict for a requirement whose outages `--outage` or `--region` has excluded."""
     modes = fleet.outage_modes.union(PARTITION_MODES)
     default, extended = (plan_experiments(fleet.plan, modes, all_outages=every) for every in (False, True))
     candidates = experiments_for(requirement, (*default, *extended))
@@ -252,7 +252,7 @@ class FaultDurations:
 
     @classmethod
     def of(cls, plan: Plan, experiment: Experiment) -> FaultDurations:
-        """Derive the limits. An outage that takes the majority of regions is not prolonged."""
+        """Return an experiment's time limits. One that stops half of the regions or more has no minimum duration."""
         engine, zero = database_of(plan).engine, timedelta(0)
         timeout = max(plan.budgets.rto, OPERATION_TIMEOUTS[engine]) + OVERRUN
         if takes_majority(plan, experiment):
@@ -262,7 +262,7 @@ class FaultDurations:
 
     @property
     def longest(self) -> timedelta:
-        """The latest time at which the runner heals the fault."""
+        """The longest time for which a fault stays in effect before the runner heals it."""
         return self.hold + self.timeout + self.staged
 
     @property
@@ -277,7 +277,7 @@ class FaultDurations:
 
     @property
     def ttl(self) -> timedelta:
-        """The delay of the dead man's switch. It must fire only if the runner dies, so it allows for the injection."""
+        """The time after which the fault is rolled back automatically, in case the runner has died."""
         return INJECTION + self.timeout + self.longest
 
 
@@ -289,7 +289,7 @@ def takes_majority(plan: Plan, experiment: Experiment) -> bool:
 
 
 def trial_regions(plan: Plan, mode: OutageMode, targets: Iterable[str]) -> list[str]:
-    """Return the target regions in which one pod is restarted first as a trial: those with more than one pod."""
+    """Return the `targets` that get a trial restart of one database pod: those with several, if `mode` kills pods."""
     if mode not in (OutageMode.PODS, OutageMode.POD_EACH, OutageMode.POWER):
         return []
     return [region for region in targets if database_of(plan).replicas_in(region) > 1]

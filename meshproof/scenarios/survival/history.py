@@ -24,7 +24,7 @@ POLL_INTERVAL_S = 0.2
 
 
 class HistoryRecorder:
-    """The thread-safe history of all clients in an experiment."""
+    """A thread-safe log of the SQL clients' operations in one experiment, kept in memory and in a file."""
 
     def __init__(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -38,7 +38,7 @@ class HistoryRecorder:
     def invoke(
         self, client: int, region: str, op_type: OperationType, key: str, value: Callable[[int], tuple[int, ...]]
     ) -> Operation:
-        """Record an invocation before it is sent. `value` builds the arguments from the unique operation number."""
+        """Record and return an operation that is about to be sent. `value` makes its arguments from its number."""
         with self._lock:
             self._number += 1
             number, now = self._number, time.monotonic()
@@ -81,7 +81,7 @@ class HistoryRecorder:
         return completion
 
     def close(self) -> None:
-        """Close the file."""
+        """Close the history's JSON Lines file."""
         os.close(self._file)
 
     def _write(self, **line: Any) -> None:
@@ -94,7 +94,7 @@ class HistoryRecorder:
             return tuple(sorted(self._operations, key=lambda operation: operation.number))
 
     def pending(self) -> list[Operation]:
-        """Return the operations in flight, as indeterminate ones."""
+        """Return the operations that were invoked and have not completed; their result is UNKNOWN."""
         with self._lock:
             return list(self._pending.values())
 
@@ -109,7 +109,7 @@ class HistoryRecorder:
             return [operation for operation in self._last_acks.values() if operation.region in regions]
 
     def min_acknowledged(self, regions: Collection[str], since: float) -> int:
-        """Count the workload's successful reads and writes invoked since `since` by region; return the lowest count."""
+        """Return the fewest successful reads, or writes, that any of `regions` has invoked since `since`."""
         counts = Counter(
             (op.region, op.op_type in READS)
             for op in self.completed_since(since)
@@ -123,7 +123,7 @@ class HistoryRecorder:
         return time.monotonic() - max([since, *ack_times])
 
     def wait(self, until: Callable[[], bool], within: timedelta) -> bool:
-        """Poll a condition; return False on timeout."""
+        """Poll `until` and return True once it holds, or False after `within`."""
         return poll(until, within=within, wait=POLL_INTERVAL_S)
 
 

@@ -63,7 +63,7 @@ WATCH_TIMEOUT = timedelta(minutes=20)
 
 @dataclass(frozen=True)
 class MonitorSamples:
-    """The samples of one outage. The lists grow while the monitor runs; gaps and remarks are added when it stops."""
+    """The network and database samples of one outage. The monitor appends to the lists while it runs."""
 
     paths: list[PathSample] = field(default_factory=list)
     routes: list[RouteSample] = field(default_factory=list)
@@ -96,14 +96,14 @@ class ProbeMonitor:
         self._samples = MonitorSamples()
 
     def use(self, probe_set: ProbeSet) -> None:
-        """Observe through these pods from the next `start` on."""
+        """Select the probe pods from which the monitor samples after the next `start`."""
         self._pods = {pod.region: pod for pod in reversed(probe_set.on_pods())}
         # With native routing, the routes to other regions are in the VPC and not on the nodes.
         hosts = () if self._clusters.fleet.plan.vpc_routes_pods else probe_set.on_hosts()
         self._hosts = {pod.region: pod for pod in reversed(hosts)}
 
     def start(self, samples: MonitorSamples | None = None) -> MonitorSamples:
-        """Start sampling into the returned object, which is new unless given."""
+        """Start the sampling threads, and return the object that they fill: `samples`, or a new one."""
         self._stopped = threading.Event()
         self._samples = samples or MonitorSamples()
         tasks: list[tuple[str, tuple[str, ...], Callable[[str], None]]] = [
@@ -247,7 +247,7 @@ class ProbeMonitor:
 
 
 def _dns_names(plan: Plan, region: str) -> dict[str, str]:
-    """Return the names that a region resolves, by the region that serves them."""
+    """Return the DNS names that the monitor queries from `region`, keyed by the region that serves each."""
     if plan.database:
         return {region.name: headless_name(plan, region.name) for region in plan.regions}
     zones = {other.name: zone_of(plan, other.name) for other in plan.others(region)}

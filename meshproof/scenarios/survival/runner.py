@@ -299,7 +299,7 @@ class _ExperimentRun:
         )
 
     def _try_restarts(self) -> tuple[str, ...]:
-        """Restart one pod in each region that will be killed. Return the targets if that has fixed them, or ()."""
+        """Restart one database pod per target region as a trial. Return the targets; () if no trial applies."""
         context, mode = self._context, self._experiment.mode
         if not trial_regions(context.plan, mode, self._regions):
             return ()
@@ -348,7 +348,7 @@ class _ExperimentRun:
         )
 
     def _require_safe(self, history: HistoryRecorder, targets: Sequence[str]) -> None:
-        """Verify that the survivors can carry the database. The injection starts after the guard's last call."""
+        """Verify that the database can survive the loss of `targets`, and record the start of the injection."""
         self._first_action = None
         self._require_survival(targets, partial(self._unserved_client, history))
         if self._events[-1].milestone is Milestone.INJECTING:
@@ -357,7 +357,7 @@ class _ExperimentRun:
         self._first_action = self._mark(Milestone.INJECTING)
 
     def _unserved_client(self, history: HistoryRecorder) -> str:
-        """Describe a client without a recent acknowledgement, or return "". The database's status may not show that."""
+        """Describe a table or canary that has not answered a region's clients recently; "" if there is none."""
         now = time.monotonic()
         for last in history.last_acks(self._regions):
             if (seconds := now - last.completed) > NEGLIGIBLE_S:
@@ -365,7 +365,7 @@ class _ExperimentRun:
         return ""
 
     def _pods_after(self) -> tuple[DatabasePod, ...]:
-        """List the pods, or record a gap: an API server that has not returned must not cost the whole record."""
+        """Return the database pods after the outage. If they cannot be listed, record a gap and return ()."""
         try:
             return self._context.monitor.pods()
         except ProbeError as error:
@@ -458,7 +458,7 @@ class _ExperimentRun:
 
     @contextmanager
     def _watchdog(self, degradation: Callable[[], str]) -> Iterator[None]:
-        """Roll back if the database is down for too long while the block still waits for the fault to take effect."""
+        """While the block runs, poll `degradation` in a thread, and roll back the fault if it reports a symptom."""
         finished = threading.Event()
 
         def watch() -> None:
@@ -488,7 +488,7 @@ class _ExperimentRun:
             self._context.outages.abort()
 
     def _lost_survivor(self, samples: MonitorSamples) -> SurvivorLoss | None:
-        """Return a pod of another region that has gone since the first action, if there is one."""
+        """Return a database pod outside the target regions that was lost since the injection began, or None."""
         since = self._first_action
         if since is None or self._experiment.mode not in REGION_LOSS_MODES:
             return None
@@ -505,7 +505,7 @@ class _ExperimentRun:
         return last.milestone is Milestone.EFFECTIVE and elapsed > failover
 
     def _end_if_survivor_is_lost(self, samples: MonitorSamples) -> bool:
-        """Return whether the outage must be rolled back now. It then shows nothing about the loss of one region."""
+        """Abort the outage if a database pod that should survive is lost, and return whether it is aborted."""
         if not self._aborted and (loss := self._lost_survivor(samples)):
             self._aborted = True
             if loss.state is not SurvivorState.RESTARTED:  # that is a violation, which a gap would hide
@@ -520,7 +520,7 @@ class _ExperimentRun:
     def _measure(
         self, operations: Sequence[Operation], monitored: MonitorSamples, since: float, lost: Sequence[str]
     ) -> list[Indicator]:
-        """Measure the service from `since` until now, against that before the injection."""
+        """Return the database's service indicators from `since` until now, relative to those before the fault."""
         now = time.monotonic()
         samples = Samples(operations, list(monitored.ranges), list(monitored.pods))
         window = Window(since, now, lost=dict.fromkeys(lost, (since, now)), impact=self._impact)
@@ -529,7 +529,7 @@ class _ExperimentRun:
     def _degradation(
         self, history: HistoryRecorder, samples: MonitorSamples, targets: Sequence[str], limit: timedelta
     ) -> str:
-        """Describe a crash or a symptom beyond `limit` since the first action, or return "". Doubtful time counts."""
+        """Describe a crash, or a degradation that may have exceeded `limit`, since the injection began; or ""."""
         since = self._first_action
         if since is None:
             return ""
@@ -537,7 +537,7 @@ class _ExperimentRun:
         return _describe_excess(self._measure(operations, samples, since, targets), limit)
 
     def _open_minority_sessions(self, regions: Sequence[str], stack: ExitStack) -> list[_MinoritySession]:
-        """Return (region, delay, its one request, session) for nodes that are about to lose their quorum.
+        """Open SQL sessions in regions about to lose quorum; return (region, delay, request, session) for each.
 
         Such a node accepts no login, and the workload's sessions end with the first statement that blocks. The reads
         come after the majority has written, so that a stale one shows in the history.
@@ -644,7 +644,7 @@ class _ExperimentRun:
     def _has_stopped(
         self, history: HistoryRecorder, samples: MonitorSamples, survivors: Sequence[str], since: float
     ) -> bool:
-        """Return whether the survivors have visibly lost their quorum."""
+        """Return whether writes have stopped and, unless only pods were killed, the surviving pods are unready."""
         quiet = history.seconds_since_write(self._regions, since) >= self._context.timing.quiet.total_seconds()
         # A pod that has lost only its peers may stay ready, because it can still serve reads.
         unready = all_unready(samples, self._with_readiness(survivors), since)
@@ -688,7 +688,7 @@ class _ExperimentRun:
     def _observe_recovered(
         self, history: HistoryRecorder, samples: MonitorSamples, healed: float, recovered: float
     ) -> None:
-        """Wait until every client has service that lasts, or for long enough to show that one exceeds the RTO."""
+        """Wait until all clients have stable service and all database nodes are back, or the budgets expire."""
         timing = self._context.timing
         stable = min(STABLE_S, self._durations.hold.total_seconds())
 
@@ -711,14 +711,14 @@ class _ExperimentRun:
     def _read(
         self, history: HistoryRecorder, regions: Sequence[str], queries: Sequence[tuple[OperationType, str]]
     ) -> list[Operation]:
-        """Run the reads from all regions concurrently. A region that cannot connect is recorded as a gap."""
+        """Run `queries` from each region concurrently and return the reads. A failure to connect becomes a gap."""
         reads = map_concurrently(lambda region: self._read_from(region, history, queries), regions)
         return sorted(chain.from_iterable(result for _, result in reads), key=lambda operation: operation.number)
 
     def _read_from(
         self, region: str, history: HistoryRecorder, queries: Sequence[tuple[OperationType, str]]
     ) -> list[Operation]:
-        """Repeat the reads until all succeed. The region's probe pod may restart later than its database pods."""
+        """Run `queries` from a region until all succeed or time is up. If it cannot connect, record a gap."""
         database, requests = self._context.database, [(*query, no_arguments) for query in queries]
 
         def attempt() -> list[Operation] | str:
@@ -740,7 +740,7 @@ class _ExperimentRun:
 
     @contextmanager
     def _recording(self, name: str) -> Iterator[HistoryRecorder]:
-        """Open the history. On exit, pause the workload and stop the monitor."""
+        """Yield a new operation history called `name`. On exit, pause the workload and stop the monitor."""
         context = self._context
         history = HistoryRecorder(context.folder / f"{name}.jsonl")
         try:
@@ -778,7 +778,7 @@ def _require_healthy(context: ExperimentContext, within: timedelta) -> None:
 
 
 def _live_nodes(database: DatabaseAdapter) -> set[str]:
-    """Return the IDs of the live nodes; none for the stand-in, whose members are known by the names of their pods."""
+    """Return the IDs of the live database nodes; empty for the lab's PostgreSQL stand-in, which has no IDs."""
     return {load.node for load in read_load(database)}
 
 

@@ -27,14 +27,14 @@ Request: TypeAlias = tuple[OperationType, str, Callable[[int], tuple[int, ...]]]
 
 @dataclass(frozen=True)
 class WorkloadKeys:
-    """The keys of one experiment. They are exclusive to it, so its history contains every write to them."""
+    """The database keys that one experiment reads and writes. No other experiment writes to them."""
 
     ledger: str
     registers: tuple[str, ...]
 
     @classmethod
     def of(cls, name: str) -> WorkloadKeys:
-        """Derive the keys from an experiment's name."""
+        """Return the ledger key and the register keys of the experiment called `name`."""
         return cls(f"ledger-{name}", tuple(f"register-{number}-{name}" for number in range(1, 5)))
 
     @property
@@ -66,7 +66,7 @@ class WorkloadRate:
 
 
 class SqlWorkload:
-    """The client threads of all experiments. `timeout` applies to each connection attempt and each operation."""
+    """The SQL clients that run during outages, one thread each. `timeout` limits each connect and operation."""
 
     def __init__(
         self,
@@ -130,7 +130,7 @@ class SqlWorkload:
         requests: Iterable[Request],
         within: timedelta,
     ) -> list[Operation]:
-        """Run requests sequentially on `session` under a new client number."""
+        """Run `requests` in order on `session` as a new client; record and return the completed operations."""
         client = next(self._numbers)
         operations = []
         for op_type, key, value in requests:
@@ -191,7 +191,7 @@ class _Task:
 
 
 class _Client:
-    """A sequential client. As in Jepsen, it gets a new number and connection after an indeterminate operation.
+    """An SQL client that runs one operation at a time. After an unknown result it reconnects under a new number.
 
     Attributes:
         connect_failed: whether the last operation failed to connect.

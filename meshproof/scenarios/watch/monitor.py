@@ -52,7 +52,7 @@ class SupervisedMonitor:
         self.replacements: dict[str, deque[Interval]] = {region: deque(maxlen=500) for region in clusters.regions}
 
     def start(self) -> MonitorSamples:
-        """Start sampling into the returned object."""
+        """Start monitoring and replacing lost probe pods, and return the object that receives the samples."""
         regions = self._clusters.regions
         self._threads = [threading.Thread(target=self._supervise, args=(region,), daemon=True) for region in regions]
         self._threads.append(threading.Thread(target=self._restart_periodically, daemon=True))
@@ -62,7 +62,7 @@ class SupervisedMonitor:
         return self._samples
 
     def stop(self) -> None:
-        """Stop sampling, and wait until no pod can be created any more. Idempotent."""
+        """Stop monitoring, and wait for the threads that replace probe pods to end. Idempotent."""
         self._stopped.set()
         for thread in self._threads:
             thread.join()
@@ -84,7 +84,7 @@ class SupervisedMonitor:
         previous.stop(timeout=0)
 
     def _supervise(self, region: str) -> None:
-        """Replace a region's lost probe pods until stopped, with its own clients, so that no down region delays it."""
+        """Replace a region's lost probe pods until stopped. Separate API clients keep it independent of others."""
         fleet = replace(self._clusters.fleet, clusters=(self._clusters.fleet.cluster(region),))
         own = replace(self._probe_set, pods=tuple(pod for pod in self._probe_set.pods if pod.region == region))
         checked = deployed = time.monotonic()
@@ -107,7 +107,7 @@ class SupervisedMonitor:
                     deployed = time.monotonic()
 
     def _use(self, region: str, own: ProbeSet, since: float) -> None:
-        """Change a region's pods. Without any, the last ones remain the targets: the region may be down."""
+        """Switch a region's monitoring and tunnels to the probe pods `own`; keep the old ones if it has none."""
         if not own.on_pods():
             return
         with self._lock:

@@ -43,7 +43,7 @@ MAX_RECORDS = 3
 
 @dataclass(frozen=True)
 class WatchResult:
-    """The totals, and the records of the expected loss and of the longest downtimes, in that order. At least one.
+    """The result of `meshproof watch`: totals, and records of the expected region loss, then of the worst downtimes.
 
     Attributes:
         unhealthy: why the database was not healthy at the end, or "". The record of an expected loss covers its rejoin.
@@ -57,7 +57,7 @@ class WatchResult:
 
 
 class Watcher:
-    """One watch. Call `start`, `observe`, `settle` and `finish` in turn, and `stop` in any case.
+    """One run of `meshproof watch`. Call `start`, `observe`, `settle` and `finish` in turn, and always `stop`.
 
     Args:
         fleet: the environment.
@@ -109,7 +109,7 @@ class Watcher:
         )
 
     def start(self, first_pods: Sequence[PodSample] = ()) -> None:
-        """Start sampling, and wait for a baseline, to which `first_pods` belong. Raises PreconditionError."""
+        """Start sampling, and wait for a healthy baseline that includes `first_pods`. Raises PreconditionError."""
         if self._workload:
             self._workload.start()
         self._samples = self._monitor.start()
@@ -130,7 +130,7 @@ class Watcher:
         self._totals.usual = Performance.of(self._window.operations, self._window.origin, self._since)
 
     def observe(self, until: Callable[[], bool], within: timedelta) -> None:
-        """Watch until the condition holds or the time is up."""
+        """Collect samples and show each region's state until `until()` is true or `within` has passed."""
         deadline = time.monotonic() + within.total_seconds()
         while not until() and time.monotonic() < deadline:
             age = time.monotonic() - self._since
@@ -185,7 +185,7 @@ class Watcher:
         return missing
 
     def _collect(self) -> None:
-        """Move the new samples into the window."""
+        """Move the new samples of the monitor and the workload into the record of the current time window."""
         samples = self._samples
         window = self._window
         operations = _take(self._workload.completed) if self._workload else ()

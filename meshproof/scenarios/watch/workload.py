@@ -53,7 +53,7 @@ class _History(HistoryRecorder):
 
 
 class RotatingWorkload:
-    """SQL clients in every region, and the checker of their histories. Only those with an anomaly stay in `folder`.
+    """SQL clients that change keys periodically, and a checker of their histories. `folder` keeps anomalous ones.
 
     Attributes:
         completed: the operations, as they complete. The caller removes them.
@@ -75,7 +75,7 @@ class RotatingWorkload:
         self._thread = threading.Thread(target=self._rotate_until_stopped, name="history", daemon=True)
 
     def start(self) -> None:
-        """Start the clients. The tables must exist."""
+        """Start the SQL clients and the thread that checks their histories. The workload's tables must exist."""
         self._rotate()
         self._thread.start()
 
@@ -87,7 +87,7 @@ class RotatingWorkload:
         self.clients.stop()
 
     def finish(self) -> tuple[Operation, ...]:
-        """After `stop`, check the remaining histories and reread the earlier ledgers. Return the last final reads."""
+        """After `stop`, check the remaining histories for lost writes, and return the newest one's final reads."""
         earlier = list(self._ledgers)
         readable = self._regions
         finals: list[Operation] = []
@@ -124,7 +124,7 @@ class RotatingWorkload:
         return poll(partial(self._read, history, region), within=self._timeout)
 
     def _read(self, history: _History, region: str) -> list[Operation]:
-        """Return a read of every key, or nothing if one fails."""
+        """Read every key of `history` from a region, and return the reads; [] if any fails."""
         history.listener = None
         requests = [(*query, no_arguments) for query in history.keys.finals]
         reads: list[Operation] = []
@@ -154,7 +154,7 @@ class RotatingWorkload:
         )
 
     def _reread(self, ledgers: list[str], region: str) -> None:
-        """Look for writes that were lost after their history was checked. Remove each ledger that could be read."""
+        """Reread `ledgers` from a region and report lost writes. Remove each one that was read from the list."""
         if not ledgers:
             return
         with (

@@ -246,7 +246,7 @@ class CockroachDB:
         return self._unhealthy
 
     def is_degraded(self) -> bool:
-        """Return whether the nodes' gauges or, given a session, their states and connections show a fault."""
+        """Return whether the nodes' metrics or, if SQL works, their states and connections show a fault."""
         try:
             state = self._assess(self._health_session(), read_all=True)
         except DatabaseError as error:
@@ -256,7 +256,7 @@ class CockroachDB:
         return bool(state.fault)
 
     def _health_session(self) -> tuple[QueryFunction, QueryFunction]:
-        """Return the open result of `_status` if its node still answers, or else a new one. Raises DatabaseError."""
+        """Return the health session's query functions, reopening it if its node is silent. Raises DatabaseError."""
         if self._health_queries:
             try:
                 self._health_queries[1](statements.VERSION)
@@ -271,7 +271,7 @@ class CockroachDB:
         self._health_sessions.close()
 
     def _assess(self, queries: tuple[QueryFunction, QueryFunction], *, read_all: bool = False) -> DatabaseState:
-        """Read the health. Without `read_all`, stop at a member that is not ready: a dead one delays the gauges."""
+        """Read and return the cluster's health. Without `read_all`, skip the metrics if a member is not ready."""
         query, cluster = queries
         facts = self._read_members(cluster)
         state = DatabaseState(self._mesh_plan, facts)
@@ -314,7 +314,7 @@ class CockroachDB:
         return replace(facts, gaps=tuple(gaps))
 
     def read_load(self) -> Sequence[NodeLoad]:
-        """Read the usage from the metrics endpoints or, if one of them fails, over SQL."""
+        """Return the CPU and disk usage of each live node, from the metrics endpoints or, if one fails, over SQL."""
         with self._status() as (_, cluster):
             nodes = self._read_nodes(cluster, [])  # `read_live_nodes` raises the error of the liveness records
             regions = {node.name: region_of_node(self._mesh_plan, node) for node in nodes}
@@ -322,7 +322,7 @@ class CockroachDB:
             return [load.load_of(node, regions, usage) for node in load.read_live_nodes(cluster)]
 
     def primary_region(self) -> str:
-        """Return the primary region of the user's data; without one, that of the workload's leases or database."""
+        """Return the primary region of the user's data, or else of the workload's leases or database; "" if unknown."""
         try:
             with closing(self._any_session(self._plan.login_database)) as session:
                 query = self._status_query(session)
@@ -359,7 +359,7 @@ class CockroachDB:
         ]
 
     def sample_ranges(self, region: str) -> Sequence[RangeSample]:
-        """Read the gauges of a region's nodes or, if a metrics endpoint fails, of all live nodes over SQL."""
+        """Sample the range metrics of a region's nodes or, if an endpoint fails, of all live nodes over SQL."""
         counts, _, gaps = self._console.metrics(self._members.of(region), within=console.POLL_TIMEOUT)
         if gaps:
             self._members.refresh_in_background(region)
@@ -399,7 +399,7 @@ class CockroachDB:
     def observe(
         self, condition: DatabaseCondition = HEALTHY, list_pods: Callable[[], PodListing] = PodListing
     ) -> DatabaseFacts:
-        """Collect the database facts."""
+        """Collect the database's status and, unless it is degraded, the results of test writes and reads."""
         facts, has_session = self._read(await_placement=True, await_gauges=not condition.explained)
         if not has_session:
             return facts
@@ -441,7 +441,7 @@ class CockroachDB:
         return replace(facts, canaries=run_canaries(self._mesh_plan, self)), True
 
     def _read_endpoints(self) -> tuple[DatabaseFacts, dict[str, float]]:
-        """Ask every pod's HTTP port and every region's Service. Also return the clock offsets (s) by node ID."""
+        """Return the facts from the pods' HTTP ports and the regions' SQL Services, and clock offsets (s) by node."""
         read_at = datetime.now(UTC)
         health = self._console.health(self._members, console.HEALTH, console.READY)
         counts, metrics, gaps = self._console.metrics(self._members)
@@ -466,7 +466,7 @@ class CockroachDB:
         return facts, offsets
 
     def _read_tables(self, query: QueryFunction, cluster: QueryFunction) -> DatabaseFacts:
-        """Return the facts of the endpoints and of the status tables, apart from the placement."""
+        """Return the facts from the HTTP and SQL endpoints and the SQL status tables, without the placement."""
         facts, offsets = self._read_endpoints()
         counts, gaps = facts.counts, list(facts.gaps)
         if unscraped := facts.gaps_naming("counts"):
@@ -499,7 +499,7 @@ class CockroachDB:
         return replace(facts, gaps=tuple(gaps))
 
     def try_reads(self) -> tuple[list[compatibility.Attempt], list[str]]:
-        """Try each login, endpoint and read-only statement. Return the results and `read_grants`. Raises ProbeError."""
+        """Try each login, endpoint and read-only statement; return the results and needed grants. Raises ProbeError."""
         self._members.refresh()
         attempts = [
             compatibility.Attempt(f"login from {gateway.region}", "all SQL", gateway.detail, required=True)
@@ -707,7 +707,7 @@ class CockroachDB:
         return counts, gaps
 
     def _all_gauges(self, query: QueryFunction) -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
-        """Read the range counts with the gauge of the connections, which SQL has in another table."""
+        """Return the range counts and gaps, with each node's failing connections read over SQL if they are missing."""
         counts, gaps = self._counts(query)
         if any(count.broken_links is None for count in counts):
             with ignore_errors("reading the failing connections again", DatabaseError):

@@ -50,7 +50,7 @@ def try_endpoints(client: console.ConsoleClient, members: Sequence[PlannedMember
 
 
 def try_settings(query: QueryFunction, timeout: timedelta) -> Iterator[Attempt]:
-    """Change the settings of a session. That for crdb_internal exists only where its tables need it."""
+    """Try each session setting that a run needs, and yield the result of each."""
     for statement, purpose in (
         (READ_ONLY, "canaries and the stop condition"),
         (statements.set_timeout(timeout), "canaries and the stop condition"),
@@ -60,7 +60,7 @@ def try_settings(query: QueryFunction, timeout: timedelta) -> Iterator[Attempt]:
 
 
 def try_queries(query: QueryFunction, cluster: QueryFunction) -> Iterator[Attempt]:
-    """Run and parse each query as a run does. For the arguments, see `RangeReader`."""
+    """Run and parse each status query as a run does, and yield each result. See `RangeReader` for the arguments."""
     for statement, purpose in (
         (statements.NODE_ID, "outages"),
         (statements.LOCALITY, "outages"),
@@ -83,7 +83,7 @@ def try_queries(query: QueryFunction, cluster: QueryFunction) -> Iterator[Attemp
 
 
 def try_ranges(query: QueryFunction, cluster: QueryFunction, database: str) -> Iterator[Attempt]:
-    """List the ranges of the cluster, of one table and of `database`. DETAILS is too costly for the user's data.
+    """Try listing the ranges of the cluster, of one table and of `database`, and yield the result of each.
 
     Raises DatabaseError.
     """
@@ -110,7 +110,7 @@ def try_ranges(query: QueryFunction, cluster: QueryFunction, database: str) -> I
 def _attempt(
     query: QueryFunction, name: str, purpose: str, read: Callable[[QueryFunction], object] | None = None
 ) -> Attempt:
-    """Call `read`, or else run the statement `name`. Of several results, the widest is the one that it is about."""
+    """Call `read`, or else run the statement `name`; return the attempt with its error or its widest columns."""
     columns: list[tuple[str, ...]] = [()]
 
     def recorded(statement: str) -> Rows:
@@ -127,7 +127,7 @@ def _attempt(
 
 
 def read_grants(query: QueryFunction, user: str, declared: Iterable[str]) -> list[str]:
-    """Return `grants` for the declared databases and those that the user can see; nothing for an admin."""
+    """Return the SQL statements that grant `user` a run's privileges on declared and visible databases; [] if admin."""
     with ignore_errors("reading is_superuser", DatabaseError):
         if user == "root" or read_scalar(query, statements.IS_SUPERUSER) == "on":
             return []

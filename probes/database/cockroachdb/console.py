@@ -116,7 +116,7 @@ class ConsoleClient:
     def readiness(
         self, members: Iterable[PlannedMember], *, verify: bool = False
     ) -> list[tuple[PlannedMember, int | None]]:
-        """Return the HTTP status of each pod's readiness endpoint, from one request."""
+        """Return (pod, HTTP status or None) for the readiness endpoint of each pod whose port is open to clients."""
         ca_file = self._ca_file if verify else None
         pods = self.permitted(members)
         return map_concurrently(lambda member: self._get(member, READY, POLL_TIMEOUT, ca_file).status, pods)
@@ -124,7 +124,7 @@ class ConsoleClient:
     def metrics(
         self, members: Iterable[PlannedMember], within: timedelta = TIMEOUT, *, verify: bool = False
     ) -> tuple[tuple[ReplicationCount, ...], dict[str, Mapping[str, float]], list[Gap]]:
-        """Scrape the pods. Return range counts, all metrics by node ID, and gaps."""
+        """Scrape the pods' metrics endpoints. Return each node's range counts, all metrics by node ID, and gaps."""
         counts, metrics, gaps = [], {}, []
         for member, reply in self._scrape(members, within, verify=verify):
             if reply.status != OK:

@@ -43,7 +43,7 @@ def read_live_nodes(query: QueryFunction) -> list[str]:
 
 
 def parse_usage(pages: Iterable[str]) -> dict[str, Usage]:
-    """Return the usage by node ID, given each node's metrics."""
+    """Return the CPU and disk usage by node ID, from the text of each node's Prometheus metrics."""
     usage = {}
     for page in pages:
         total, available = parse_series(page, "capacity"), parse_series(page, "capacity_available")
@@ -56,7 +56,7 @@ def parse_usage(pages: Iterable[str]) -> dict[str, Usage]:
 
 @parsing("the query for CPU and disk usage")
 def read_usage(query: QueryFunction) -> dict[str, Usage]:
-    """Return the usage by node ID, from the metrics that the nodes persist every 10 s. Raises DatabaseError."""
+    """Return the CPU and disk usage by node ID, read over SQL and up to 10 s old. Raises DatabaseError."""
     stores = query(DISKS)
     return {
         str(node["node_id"]): Usage(
@@ -67,7 +67,7 @@ def read_usage(query: QueryFunction) -> dict[str, Usage]:
 
 
 def load_of(node: str, regions: Mapping[str, str], usage: Mapping[str, Usage]) -> NodeLoad:
-    """Look a node up by its ID. Raises DatabaseError if a value is absent or impossible."""
+    """Return the CPU and free disk shares of the node with this ID. Raises DatabaseError for an unusable value."""
 
     def number(value: object, name: str) -> float:
         if not isinstance(value, int | float) or not 0 <= value < float("inf"):

@@ -50,6 +50,6 @@ class NodeLocator:
         return next((region_of_node(self._plan, node) for node in self._nodes if node.name == name), "")
 
     def region_of_locality(self, locality: str) -> str:
-        """Return the region of all located nodes that have a locality; otherwise its region tier, or ""."""
+        """Return the region of the located nodes with this locality, if unique; else its `region` tier, or ""."""
         regions = {region_of_node(self._plan, node) for node in self._nodes if node.locality == locality}
         return regions.pop() if len(regions) == 1 else locality_tier(locality, "region")

@@ -77,7 +77,7 @@ Ranges: TypeAlias = dict[int, RangeState]
 
 
 class RangeReader:
-    """Reads ranges. Its methods raise DatabaseError.
+    """A reader of CockroachDB's ranges and their replica placement, over SQL. Its methods raise DatabaseError.
 
     Args:
         query: of the SQL user's own session.
@@ -108,7 +108,7 @@ class RangeReader:
         return ranges, any(_LIVENESS_KEY.match(row["start_key"]) for row in rows + system_rows)
 
     def read_again(self, known: Ranges, ids: Collection[int]) -> Ranges:
-        """Return the current state of some ranges, and of others in their tables. A range that was merged is absent."""
+        """Return the current state of the ranges `ids`, and of others in their tables. A merged range is absent."""
         tables = {known[range_id].table for range_id in ids}
         if all(tables) and len(tables) <= MAX_TABLES:
             try:
@@ -120,7 +120,7 @@ class RangeReader:
 
     @parsing("SHOW RANGES")
     def read_tables(self, known: Ranges, tables: Iterable[str]) -> Ranges:
-        """Return the current ranges of some tables of `known`."""
+        """Return the current ranges of these tables by ID, taking their owners from the earlier listing `known`."""
         ranges: Ranges = {}
         for table in tables:
             source = f"[SHOW RANGES FROM TABLE {table}]"
@@ -152,13 +152,13 @@ class RangeReader:
 
 
 def by_state(ranges: Ranges) -> list[tuple[RangeState, list[int]]]:
-    """Return each shared object with the IDs of its ranges. Hashing by value would cost too much for every range."""
+    """Group the range IDs by the `RangeState` object that they share, comparing by identity for speed."""
     groups = grouped((id(state), range_id) for range_id, state in ranges.items())
     return [(ranges[ids[0]], ids) for ids in groups.values()]
 
 
 def to_placements(ranges: Ranges) -> tuple[Placement, ...]:
-    """Return one unit for the ranges that have the same owners and replicas, in the order of their lowest IDs."""
+    """Merge the ranges with the same owners and replicas into one `Placement` each, ordered by lowest range ID."""
     groups: dict[Placement, list[int]] = {}
     for state, ids in by_state(ranges):
         groups.setdefault(state.placement, []).extend(ids)
@@ -171,7 +171,7 @@ def to_placements(ranges: Ranges) -> tuple[Placement, ...]:
 
 @parsing("SHOW RANGES")
 def read_database_placement(query: QueryFunction, database: str) -> tuple[Placement, ...]:
-    """Return the ranges of the workload's database, with store IDs for nodes."""
+    """Return the placement of a database's ranges. Replicas are named by store ID, not by node ID."""
     rows = query(f"SHOW RANGES FROM DATABASE {database}")
     # The form before v23.2 does not tell voters apart. With three regions and the goal "region", all replicas vote.
     named = [{"voting_replicas": row["replicas"], **row, "database_name": database} for row in rows]

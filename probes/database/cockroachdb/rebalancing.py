@@ -23,9 +23,9 @@ METRICS_TIMEOUT = 2 * POLL_INTERVAL
 def await_healthy_ranges(
     plan: Plan, facts: Database, read: Callable[[], tuple[tuple[ReplicationCount, ...], list[Gap]]]
 ) -> Database:
-    """While the gauges in `facts` show a symptom, `read` them and their gaps again, for up to `METRICS_TIMEOUT`.
+    """Return `facts` once its range and heartbeat metrics look healthy, or as they are after `METRICS_TIMEOUT`.
 
-    On a busy cluster, any one reading may fall into a split, an election or a slow request.
+    `read` fetches the metrics and their gaps again. On a busy cluster, one reading may catch a split or an election.
     """
     other_gaps = [gap for gap in facts.gaps if "counts" not in gap.parts]
 
@@ -57,7 +57,7 @@ def is_rebalancing(unit: Placement) -> bool:
 def await_stable_placement(
     reader: RangeReader, listed: Ranges, wanted: Callable[[Placement], bool]
 ) -> tuple[Placement, ...]:
-    """Read the tables with a rebalancing range again, until each range was stable once or the timeout expires.
+    """Wait until each `wanted` range has been seen not rebalancing, for at most `REBALANCE_TIMEOUT`.
 
     Rebalancing is continuous, so the ranges need not be stable at the same time.
 
@@ -92,7 +92,7 @@ def _update(ranges: Ranges, pending: Iterable[int], current: Ranges) -> None:
 
 
 def _rank(state: RangeState) -> tuple[bool, bool, int]:
-    """Order placements that lose their quorum with a region first, then stable ones, then those in fewer regions.
+    """Return a sort key, worst first: placements that cannot survive a region's loss, stable ones, fewer regions.
 
     A range that becomes unsafe while it moves is thus waited for, and is not represented by an earlier, safe state.
     """

@@ -78,9 +78,9 @@ DEFAULT_MAXIMUM_OFFSET_S = 0.5
 
 @dataclass(frozen=True)
 class ClusterStatus:
-    """The contents of `kv_node_status`. Offsets are in seconds; `offsets` has each node's mean, by node ID.
+    """The inter-node connections and clock offsets (in seconds) that CockroachDB's `kv_node_status` reports.
 
-    `broken_links` has the gauge of that name by node ID, as each node has last persisted it.
+    By node ID, `offsets` has the mean clock offset, and `broken_links` the number of unhealthy RPC connections.
     """
 
     links: tuple[NodeLink, ...]
@@ -89,7 +89,7 @@ class ClusterStatus:
     broken_links: Mapping[str, int | None] = field(default_factory=dict)
 
     def complete(self, counts: Iterable[ReplicationCount]) -> tuple[ReplicationCount, ...]:
-        """Add `broken_links` to the counts that lack it, as those from `read_range_counts` do."""
+        """Return `counts` with each missing `broken_links` (unhealthy RPC connections) taken from this status."""
         return tuple(
             replace(count, broken_links=self.broken_links.get(count.node)) if count.broken_links is None else count
             for count in counts
@@ -104,7 +104,7 @@ class Liveness(NamedTuple):
 
 
 class ResultError(DatabaseError):
-    """A result has other columns, types or rows than expected."""
+    """The error for a SQL result with unexpected columns, types or rows."""
 
 
 @contextmanager
@@ -119,7 +119,7 @@ def parsing(source: str) -> Iterator[None]:
 
 
 def read_scalar(query: QueryFunction, statement: str) -> str:
-    """Return the only value of a result; "" for NULL."""
+    """Run a statement that yields one row with one column, and return that value as text; "" for NULL."""
     with parsing(statement):
         [row] = query(statement)
         [value] = row.values()
@@ -127,25 +127,25 @@ def read_scalar(query: QueryFunction, statement: str) -> str:
 
 
 def set_timeout(timeout: timedelta) -> str:
-    """Return the statement that limits the server's time for each later one."""
+    """Return the SQL statement that sets a session's `statement_timeout`."""
     return f"SET statement_timeout = '{timeout.total_seconds():g}s'"
 
 
 def create_tables(*, indexed: bool) -> tuple[str, str]:
-    """Return the workload's schema. From v26 a new table is `schema_locked`, which can prevent CREATE INDEX."""
+    """Return the CREATE TABLE statements of the ledger and the register. With `indexed`, the ledger has an index."""
     ledger, register = TABLES
     return f"{ledger.removesuffix(')')}, INDEX (name, entry))" if indexed else ledger, register
 
 
 def split_at_start(table: str) -> str:
-    """Return the statement that starts a range before a workload table's first row. Adjacent tables share ranges."""
+    """Return the SQL that splits a range at the start of a workload table, which may share one with other tables."""
     lowest = "00000000-0000-0000-0000-000000000000" if table == "ledger" else ""
     expiry = (datetime.now(UTC) + timedelta(days=1)).isoformat(" ", "seconds")  # the manual shows only constants
     return f"ALTER TABLE {table} SPLIT AT VALUES ('{lowest}') WITH EXPIRATION '{expiry}'"
 
 
 def read_regions(query: QueryFunction, nodes: Sequence[DatabaseNode]) -> tuple[str, ...]:
-    """Return the sorted regions of the cluster. The statement may need the admin role; if it fails, `nodes` tell."""
+    """Return the database's region names, sorted: from SHOW REGIONS or, if that fails, from the regions of `nodes`."""
     try:
         with parsing(CLUSTER_REGIONS):
             return tuple(sorted(_column(row, "region", str) for row in query(CLUSTER_REGIONS)))
@@ -186,7 +186,7 @@ def read_liveness(query: QueryFunction) -> dict[int, Liveness]:
 
 
 def _column(row: Mapping[str, Any], name: str, kind: type[T]) -> T:
-    """Return a value that must not be mistaken for another if it is NULL or has a different type."""
+    """Return the value of a row's column. Raises TypeError if it is NULL or not of the type `kind`."""
     if not isinstance(value := row[name], kind):
         raise TypeError(name)
     return value
@@ -286,7 +286,7 @@ def _infer_links(
 
 @parsing("kv_store_status")
 def read_range_counts(query: QueryFunction) -> tuple[ReplicationCount, ...]:
-    """Return each node's last persisted gauges. Those of a dead node are as old as its death."""
+    """Return each node's range metrics, as last persisted in `kv_store_status`. Those of a dead node are stale."""
     return tuple(
         ReplicationCount(str(row["node_id"]), **{name: as_count(row.get(name)) for name in STORE_GAUGES})
         for row in query(COUNTS)

@@ -33,14 +33,14 @@ class PostgreSQL(PatroniClient):
 
     @property
     def limits(self) -> EngineTimings:
-        """Timings derived from the TTL of the leader lock."""
+        """The expected failover and recovery times, derived from the TTL of Patroni's leader lock."""
         failover = timedelta(seconds=2 * self.settings().ttl + ELECTION_S)
         return EngineTimings(failover, failover + timedelta(seconds=SETTLE_S))
 
     def observe(
         self, condition: DatabaseCondition = HEALTHY, list_pods: Callable[[], PodListing] = PodListing
     ) -> DatabaseFacts:
-        """Collect the database facts."""
+        """Collect the database's status and, unless the database is degraded, the results of test writes."""
         facts = self.read_status()
         condition = decide_writes(condition, DatabaseState(self.fleet.plan, facts, list_pods()))
         if condition.degraded:
@@ -49,7 +49,7 @@ class PostgreSQL(PatroniClient):
             return add_writes(self, facts)
 
     def read_status(self, *, with_placement: bool = True) -> DatabaseFacts:
-        """Collect the database facts that need no write. The placement is always among them: it costs no request."""
+        """Collect the database facts that need no write. They include the placement, whatever `with_placement` is."""
         self.members.refresh()
         with self._long_timeouts():
             return replace(read_status(self), canaries=run_canaries(self.fleet.plan, self))
@@ -64,12 +64,12 @@ class PostgreSQL(PatroniClient):
             self.timeout_factor = 1
 
     def read_placement(self) -> DatabaseFacts:
-        """Read the members and their roles."""
+        """Read the Patroni members, their roles and their pods, and return them as database facts."""
         self.members.refresh()
         return read_placement(self)
 
     def prepare(self, *, indexed: bool = False) -> str:
-        """Recreate the workload tables."""
+        """Recreate the workload tables. Return a remark if some clients may not connect across regions, or ""."""
         self._ensure_database()
         with self.primary_session(self.database) as session:
             session.query(f"DROP TABLE IF EXISTS {', '.join(TABLE_OPERATIONS)}", within=DDL_TIMEOUT)
@@ -120,7 +120,7 @@ class PostgreSQL(PatroniClient):
         return ()
 
     def close(self) -> None:
-        """Close the dialer."""
+        """Close the tunnels to the database, and all connections through them."""
         self._dialer.close()
 
     def _readiness_sample(self, member: PlannedMember, reply: HttpsResponse) -> ReadinessSample:

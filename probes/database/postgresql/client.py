@@ -85,12 +85,12 @@ class PatroniClient:
     # --- sessions -----------------------------------------------------------------------------------------------
 
     def connect(self, region: str, *, within: timedelta, local: bool = False) -> SqlSession:
-        """Connect to the primary, initially trying the region's own members first; with `local`, to one of those."""
+        """Open a session from a region to the primary or, with `local`, to any member in that region."""
         members = self.members.of(region) if local else self._host_orders[region].members()
         return self.session(region, members, self.database, within=within, write=not local)
 
     def connect_canary(self, region: str, canary: Canary, *, within: timedelta) -> CanarySession:
-        """Connect to the canary's database at the primary."""
+        """Open a read-only session from a region to the primary, in which every operation runs the canary's query."""
         members = self._host_orders[region].members()
         session = self.session(region, members, canary.database, within=within, write=True, share=HOST_SHARE)
         return CanarySession(session, canary.query, OPERATION_TIMEOUTS[POSTGRESQL])
@@ -143,7 +143,7 @@ class PatroniClient:
         raise SessionError(message, deciding_code(codes), timed_out=timed_out)
 
     def connect_host(self, region: str, host: str, *, within: timedelta) -> SqlSession:
-        """Connect from a region to one of its own host names. Raises SessionError."""
+        """Open a SQL session from a region to a host (pod or Service) in that same region. Raises SessionError."""
         try:
             address = self._forward(region, region, host)
             deadline = time.monotonic() + within.total_seconds()
@@ -186,7 +186,7 @@ class PatroniClient:
 
     @contextmanager
     def temporary_tables(self, columns: Mapping[str, str]) -> Iterator[None]:
-        """Create tables, given by name, in the workload database for the duration of the context.
+        """Create tables in the workload database, and drop them on exit. `columns` has their definitions by name.
 
         Raises:
             DatabaseError: creating or dropping them failed.
@@ -246,7 +246,7 @@ class PatroniClient:
         return map_concurrently(lambda member: self.request(member, path), tuple(members))
 
     def list_members(self, preferred: Collection[str] = ()) -> tuple[patroni.PatroniMember, ...]:
-        """Return the member list, if possible that of a `preferred` host: an isolated member has a stale one.
+        """Return Patroni's member list, asking `preferred` hosts first, because an isolated member's list is stale.
 
         Raises:
             DatabaseError: no member returned it.
@@ -265,7 +265,7 @@ class PatroniClient:
         raise DatabaseError("cannot list the Patroni members: " + "; ".join(errors))
 
     def read_reports(self) -> list[sql_status.MemberReport]:
-        """Ask every member over SQL, from its own region. Raises DatabaseError if none answers."""
+        """Return the status of each member that answers SQL from its own region. Raises DatabaseError if none does."""
 
         def read(member: PlannedMember) -> sql_status.MemberReport:
             with closing(self.connect_host(member.region, member.name, within=LOGIN_TIMEOUT)) as session:
@@ -277,7 +277,7 @@ class PatroniClient:
         raise DatabaseError("no member reports its status: " + "; ".join(map(str, results)))
 
     def settings(self) -> patroni.PatroniConfig:
-        """Return the dynamic configuration, cached after the first response. Raises DatabaseError."""
+        """Return Patroni's dynamic configuration, cached after the first response. Raises DatabaseError."""
         if self._settings is None:
             self._settings = self._request_settings() if self.has_api else self.read_reports()[0].settings
         return self._settings

@@ -99,7 +99,7 @@ def read_status(database: PatroniClient) -> DatabaseFacts:
 
 
 def add_writes(database: PatroniClient, facts: DatabaseFacts) -> DatabaseFacts:
-    """Add the results of writing and reading rows from every region."""
+    """Write and read test rows from every region, and return `facts` with the results added."""
     written = _probe_writes(database)
     return replace(
         facts,
@@ -111,7 +111,7 @@ def add_writes(database: PatroniClient, facts: DatabaseFacts) -> DatabaseFacts:
 
 
 def read_placement(database: PatroniClient) -> DatabaseFacts:
-    """Collect only the nodes and the placement."""
+    """Return database facts that have only the Patroni members, their pods and the replica placement."""
     gaps: list[Gap] = []
     nodes, _ = _nodes(database, {}, gaps)
     pods = database.members.pods
@@ -119,7 +119,7 @@ def read_placement(database: PatroniClient) -> DatabaseFacts:
 
 
 def read_health(database: PatroniClient) -> DatabaseFacts:
-    """Collect the nodes, their links and, as the DCS may be stale, each member's own state. Raises DatabaseError."""
+    """Collect the Patroni members, their replication connections and their readiness. Raises DatabaseError."""
     gaps: list[Gap] = []
     nodes, names = _nodes(database, {}, gaps)
     if gaps:
@@ -133,7 +133,7 @@ def read_health(database: PatroniClient) -> DatabaseFacts:
 
 
 def _readiness(member: PlannedMember, reply: HttpsResponse, settings: patroni.PatroniConfig) -> HealthResponse:
-    """Express `patroni.is_ready` as a readiness reply. /readiness itself also fails on a busy standby that lags."""
+    """Return a health response (200 or 503) from a reply to /patroni. /readiness would fail on a lagging standby."""
     response = partial(HealthResponse, member.region, member.pod, patroni.MEMBER)
     try:
         status = patroni.parse_member_status(reply)
@@ -332,7 +332,7 @@ class _Writes:
     gaps: tuple[Gap, ...] = ()
 
     def apply(self, gateway: Gateway) -> Gateway:
-        """Add the results of the gateway's region."""
+        """Return `gateway` updated with whether its region could write and read the test rows, and any error."""
         if error := self.errors.get(gateway.region):
             gateway = gateway.with_error(str(error), error.code)
         return replace(
@@ -358,7 +358,7 @@ def _probe_writes(database: PatroniClient) -> _Writes:
 
 
 def _probe_gateway(database: PatroniClient, region: str) -> Gateway:
-    """Connect to a region's public Service. The result names the node that answered by its IP address."""
+    """Query the database through a region's public Service. Return the answering server's IP address, or the error."""
     host, port = (
         f"{database.plan.public_service_in(region)}.{zone_of(database.fleet.plan, region)}",
         database.plan.sql_port,
@@ -381,7 +381,7 @@ def _with_node(gateway: Gateway, nodes: Sequence[DatabaseNode], servers: dict[st
 
 @contextmanager
 def _writers(database: PatroniClient) -> Iterator[tuple[dict[str, SqlSession], dict[str, DatabaseError]]]:
-    """Create the tables; yield read-write sessions and connection errors, both by region."""
+    """Create the temporary test tables, and yield read-write sessions and connection errors, both by region."""
     with database.temporary_tables(rows.TABLES):
         writers: dict[str, SqlSession] = {}
         errors: dict[str, DatabaseError] = {}

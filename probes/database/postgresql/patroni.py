@@ -120,7 +120,7 @@ def parse_config(reply: HttpsResponse) -> PatroniConfig:
 
 
 def config_of(body: Mapping[str, Any]) -> PatroniConfig:
-    """Convert Patroni's dynamic configuration."""
+    """Extract the leader lock's TTL and the strict synchronous mode from Patroni's dynamic configuration."""
     synchronous = str(body.get("synchronous_mode", False)).lower() in ("true", "on", "quorum")
     return PatroniConfig(
         float(body.get("ttl", _DEFAULT_TTL)), synchronous and bool(body.get("synchronous_mode_strict"))

@@ -41,7 +41,7 @@ class MemberReport:
 
 
 def read_report(session: SqlSession, pod: str, within: timedelta) -> MemberReport:
-    """Query the server of a session. Raises DatabaseError."""
+    """Read a Patroni member's role, replication state and settings over a SQL session to it. Raises DatabaseError."""
     files = f"{CONFIGURATION_FOLDER}/{pod}.yaml", f"{CONFIGURATION_FOLDER}/patroni.yaml"
     [row] = session.query(_STATUS, files, within=within)
     is_standby, timeline, version, uptime, senders, standbys, local, dynamic = row

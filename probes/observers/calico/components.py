@@ -63,7 +63,7 @@ def _configured_datapaths(pools: Mapping[str, list[AddressPool]], cluster: Clust
 
 
 def with_vxlan_settings(datapath: Datapath, specs: Mapping[str, KubeObject], pod: KubeObject) -> Datapath:
-    """Add the port and the VNI: from calico-node's environment, or else the FelixConfigurations' specs, by name."""
+    """Return `datapath` with the VXLAN port and VNI from calico-node's environment, FelixConfigurations or defaults."""
     spec = {**specs.get("default", {}), **specs.get(f"node.{datapath.node}", {})}
     environment = felix_environment([pod])
 

@@ -91,7 +91,7 @@ def _read_filter_rule(rule: KubeObject) -> BgpFilterRule:
 
 
 def read_identity(region: str, bgp: KubeObject, felix: KubeObject, environment: dict[str, str]) -> MeshIdentity:
-    """Parse the cluster-wide settings and apply Calico's defaults.
+    """Parse a cluster's ASN, node mesh, advertised CIDRs and accepted tunnel sources, with Calico's defaults.
 
     `bgp` and `felix` are the specs of the default BGPConfiguration and FelixConfiguration ({} if absent). `environment`
     holds calico-node's FELIX_ variables, which take precedence.

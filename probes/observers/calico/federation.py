@@ -239,7 +239,7 @@ def parse_typha_log(log: str) -> dict[str, TyphaConnection]:
 
 
 def _worst(per_pod: Sequence[Mapping[str, TyphaConnection]]) -> dict[str, TyphaConnection]:
-    """Merge the states: one Typha suffices to show a failure, but all must report that a connection is in sync."""
+    """Return each remote cluster's worst state across Typha pods. It is in sync only if every pod reports that."""
     worst = {
         name: min(states[name] for states in per_pod if name in states) for reported in per_pod for name in reported
     }
@@ -249,7 +249,7 @@ def _worst(per_pod: Sequence[Mapping[str, TyphaConnection]]) -> dict[str, TyphaC
 
 
 def read_remote(region: str, remote: str, state: TyphaConnection) -> RemoteCluster:
-    """Convert Typha's connection state to a cluster-wide connection."""
+    """Return the `RemoteCluster` fact for Typha's connection from `region` to the cluster `remote`."""
     return RemoteCluster(
         region=region,
         node=None,
@@ -271,7 +271,7 @@ def resolve_cluster_name(name: str, plan: Plan) -> str:
 def _infer_config(
     region: str, remote: str, name: str, view: _ClusterState, views: Mapping[str, _ClusterState]
 ) -> Iterator[RemoteClusterConfig]:
-    """Yield the inferred configuration, unless the control plane nodes of the remote cluster are unknown."""
+    """Yield the inferred endpoint and credentials of a RemoteClusterConfiguration; nothing if they are unknown."""
     addresses = views[remote].api_addresses if remote in views else ()
     state = (view.connections or {}).get(name)
     if addresses or remote == name:

@@ -58,7 +58,7 @@ _TOO_LARGE = f"routes are not requested in a mesh of more than {MAX_NODES_FOR_RO
 
 
 def observe_node_statuses(clusters: Clusters) -> Routing:
-    """Read the route reflectors, the database's nodes, a sample of the others, and those whose probes fail."""
+    """Read BGP sessions and routes via CalicoNodeStatus from reflectors, database nodes, failing nodes and a sample."""
     gaps: list[Gap] = []
     reader = _StatusReader(clusters.observe_regions(_prepare, gaps, WHAT))
     chosen: list[AgentPod] = []
@@ -101,7 +101,7 @@ def _unsupported(reason: str) -> ProbeError:
 
 
 def _prepare(cluster: Cluster) -> str:
-    """Delete what killed runs have left, and return the API version."""
+    """Delete the CalicoNodeStatus objects that killed runs have left, and return the API version of that kind."""
     api_version = node_statuses.delete_abandoned(cluster)
     if api_version is None:
         raise _unsupported(_NOT_SERVED)
@@ -137,7 +137,7 @@ def _select(clusters: Clusters, cluster: Cluster) -> _Selection:
 
 
 def _suspects(clusters: Clusters, agents: Collection[AgentPod]) -> list[AgentPod]:
-    """Return the agents of each region's nodes with the most failed probes. Either end can lack its route."""
+    """Return the calico-node pods on the nodes with the most failed cross-region probes, `MAX_SUSPECTS` per region."""
     matrix = clusters.reachability() if agents else None
     if matrix is None:
         return []
@@ -153,7 +153,7 @@ def _suspects(clusters: Clusters, agents: Collection[AgentPod]) -> list[AgentPod
 
 @dataclass(frozen=True)
 class _StatusReader:
-    """Requests statuses. `api_versions` is by region. Once all requests have gone unanswered, it sends no more."""
+    """A reader of nodes' BGP state through temporary CalicoNodeStatus objects. It gives up if no node ever answers."""
 
     api_versions: dict[str, str]
     _answered: threading.Event = field(default_factory=threading.Event)

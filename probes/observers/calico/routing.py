@@ -50,11 +50,11 @@ SessionReader: TypeAlias = Callable[[Cluster, AgentPod], list[BgpSession]]
 
 
 class BirdDownError(ProbeError):
-    """calico-node has answered, and its BIRD has not."""
+    """The error for a calico-node that can be queried, but whose BIRD daemon does not answer."""
 
 
 def agents_without_bird(results: Iterable[tuple[AgentPod, object]]) -> Iterator[Down]:
-    """Yield the pods whose result is a BirdDownError."""
+    """Yield a `Down` record for each calico-node pod whose result is a BirdDownError (BIRD does not answer)."""
     for agent, result in results:
         if isinstance(result, BirdDownError):
             metadata, problem = agent.pod["metadata"], Problem(State.NO_ROUTING_DAEMON)
@@ -98,7 +98,7 @@ def _with_peer_ages(sessions: Sequence[BgpSession], agents: Sequence[AgentPod]) 
 def watch_sessions(
     clusters: Clusters, agents: Sequence[AgentPod], sessions: list[BgpSession], read: SessionReader
 ) -> list[BgpSession]:
-    """Read the young sessions until they are stable or flapping, and count their restarts. Others cost no request."""
+    """Return `sessions` with restart counts, after polling the recently established ones until stable or flapping."""
     sessions = _with_peer_ages(sessions, agents)
     young = [watch for watch in map(SessionWatch, sessions) if watch.undecided]
     watches = {_key(watch.latest): watch for watch in young[:MAX_WATCHED]}
@@ -124,7 +124,7 @@ def watch_sessions(
 def _read_again(
     clusters: Clusters, agents: Sequence[AgentPod], sessions: Sequence[BgpSession], read: SessionReader
 ) -> dict[tuple[str, str, str], BgpSession]:
-    """Read the nodes at both ends of the sessions. One that fails, as during a rollout, is left out."""
+    """Read the BGP sessions of the nodes at both ends of `sessions`, by (region, node, name). Skip nodes that fail."""
     nodes = {(session.region, session.node) for session in sessions}
     peers = {str(session.peer_address) for session in sessions}
     ends = [agent for agent in agents if (agent.region, agent.node) in nodes or _address(agent) in peers]

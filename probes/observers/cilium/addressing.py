@@ -61,12 +61,12 @@ def read_addressing(cluster: Cluster) -> Addressing:
 
 
 def ipam_mode(config: dict[str, str]) -> str:
-    """Return the IPAM mode in cilium-config. Releases before the cluster pool name none, and use the Nodes' CIDRs."""
+    """Return the IPAM mode in cilium-config. If it names none, infer "cluster-pool" or "kubernetes" from its keys."""
     return config.get("ipam") or (CLUSTER_POOL if POOL_KEY in config or not config else "kubernetes")
 
 
 def read_pools(region: str, config: dict[str, str], blocks: Iterable[IpamBlock] = ()) -> tuple[AddressPool, ...]:
-    """Return the IPv4 cluster pools. Other IPAM modes name none in cilium-config, so each block is a pool."""
+    """Return Cilium's IPv4 pools: those in cilium-config in cluster-pool mode, and otherwise one per IPAM block."""
     if ipam_mode(config).startswith(CLUSTER_POOL):
         texts, size = config.get(POOL_KEY, "").replace(",", " ").split(), config.get(SIZE_KEY) or DEFAULT_BLOCK_SIZE
         pools = [(POOL_KEY, IPv4Network(text), int(size)) for text in texts if ":" not in text]
@@ -89,7 +89,7 @@ def read_pools(region: str, config: dict[str, str], blocks: Iterable[IpamBlock] 
 
 
 def encapsulation_of(config: dict[str, str]) -> str:
-    """Return "vxlan", "geneve" or "none". Cilium 1.14 split `tunnel` into `routing-mode` and `tunnel-protocol`."""
+    """Return the encapsulation that cilium-config selects: "vxlan", "geneve" or, with native routing, "none"."""
     if config.get("tunnel"):
         return "none" if config["tunnel"] == "disabled" else config["tunnel"]
     return "none" if config.get("routing-mode", "tunnel") == "native" else config.get("tunnel-protocol") or "vxlan"

@@ -48,7 +48,7 @@ _FRAME = re.compile(r"\x1e([^\n=][^\n]*)\n(.*?)\n\x1e=(\d+) ?(.*?)(?=\n\x1e|\Z)"
 
 @dataclass(frozen=True)
 class CliOutput:
-    """The exit code and output of a command. That of a `Table` is in `parts`, each of which can be parsed alone.
+    """The exit code and output of a command in a Cilium pod. For a `Table`, stdout is in separately parsed `parts`.
 
     A `confidential` text is neither logged nor quoted: redaction cannot find the credentials in a malformed file.
     """
@@ -103,7 +103,7 @@ sed -e :join -e '$!N' -e 's/\n\(  [] }}]\)/{LINE_BREAK}\1/' -e 't join' -e P -e 
 
 @dataclass(frozen=True)
 class Table:
-    """A command whose output grows with the mesh and is nearly the same in all agents; see runtime/tables.py.
+    """A Cilium CLI command with large output, of which agents send only the rows that no other agent has sent.
 
     Attributes:
         rows: a shell pipeline that prints a line per row; by default per member of the CLI's indented JSON.
@@ -115,7 +115,7 @@ class Table:
     enclose: Callable[[str], str] = _enclose_json
 
     def restore(self, shared: SharedTable[str], known: str, output: CliOutput) -> CliOutput:
-        """Replace the text of a successful command by all parts of the agent's table. Raises ExecFailed."""
+        """Return `output` with the agent's full table in `parts`, completed from `shared`. Raises ExecFailed."""
         if output.exit_code:
             return output
         buckets = shared.read(known, output.text, lambda rows: [self.enclose(rows)] if rows.strip() else [])

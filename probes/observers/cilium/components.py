@@ -68,7 +68,7 @@ def _observe(cluster: Cluster) -> tuple[list[Component], dict[str, str]]:
 
 
 def read_agent(agent: AgentPod, status: AgentStatus) -> Component:
-    """Convert an agent's status. Failing controllers appear in the message but do not make it unhealthy."""
+    """Return a Cilium agent's health and version from its status. Failing controllers appear only in the message."""
     messages = [f"{status.state}: {status.message}", *status.failing]
     return Component(
         region=agent.region,
@@ -81,7 +81,7 @@ def read_agent(agent: AgentPod, status: AgentStatus) -> Component:
 
 
 def read_agent_pod(agent: AgentPod) -> Component:
-    """Convert an agent's pod. Its readiness probe asks the agent for the state that `cilium-dbg status` prints."""
+    """Return a Cilium agent's health and version from its Pod object. It counts as healthy if the pod is Ready."""
     ready = is_ready(agent.pod)
     return Component(
         region=agent.region,
@@ -99,7 +99,7 @@ def _image_version(agent: AgentPod) -> str:
 
 
 def configured_datapath(agent: AgentPod, config: dict[str, str]) -> Datapath:
-    """Return the datapath in cilium-config, which an agent reads only at startup."""
+    """Return a node's routing mode, encapsulation and encryption as set in cilium-config, not as its agent runs."""
     encapsulation = encapsulation_of(config)
     encryption = next((kind for kind in ("wireguard", "ipsec") if config.get(f"enable-{kind}") == "true"), "none")
     if encapsulation == "none":

@@ -115,7 +115,7 @@ class _AgentFacts:
     bits: int = IDENTITY_BITS
 
     def add_health(self, agent: AgentPod, sample: HealthSample) -> None:
-        """Record an agent's final health results."""
+        """Add an agent's cilium-health results to the facts, and update the age of the oldest successful probe."""
         self.health.add(sample.results(agent))
         if ages := list(success_ages(sample)):
             self.health_age = max(*ages, self.health_age or 0.0)
@@ -212,7 +212,7 @@ def _observe(clusters: Clusters, probe_set: ProbeSet, test_service: GlobalTestSe
 def _reconnect(
     clusters: Clusters, agents: Iterable[AgentPod], remotes: list[RemoteCluster]
 ) -> tuple[list[RemoteCluster], list[Gap]]:
-    """Let these agents open new connections to their kvstores, and add the errors to `remotes`."""
+    """Have each agent open new connections to its kvstores. Return `remotes` with `reconnect_error` set, and gaps."""
 
     def connect(cluster: Cluster, agent: AgentPod) -> dict[str, str]:
         def run(timeout: timedelta, option: str) -> CliOutput:
@@ -278,7 +278,7 @@ def unsynced_clusters(cluster: Cluster, observer: ProbePod) -> set[str]:
 
 
 def remote_cluster(region: str, node: str | None, remote: RemoteStatus, reconnect_error: str = "") -> RemoteCluster:
-    """Convert a connection's status. `node` is None for KVStoreMesh."""
+    """Convert the status of a Cluster Mesh connection to a fact. `node` is the agent's, or None for KVStoreMesh."""
     return RemoteCluster(
         region=region,
         node=node,
@@ -298,14 +298,14 @@ def remote_cluster(region: str, node: str | None, remote: RemoteStatus, reconnec
 
 
 def known_node(region: str, node: str, listed: ListedNode) -> KnownNode:
-    """Convert an entry of an agent's node list."""
+    """Convert an entry of `cilium-dbg node list`, as reported by the agent on `node`, to a `KnownNode` fact."""
     return KnownNode(region, node, listed.cluster, listed.name, listed.address, listed.pod_cidrs)
 
 
 def count_identities(
     plan: Plan, region: str, node: str, identities: Iterable[ListedIdentity], bits: int
 ) -> Iterable[IdentityCount]:
-    """Count an agent's identities per cluster, except reserved and node-local ones. `bits` lie below the cluster id."""
+    """Count an agent's global identities by owning cluster, and those outside that cluster's numeric range."""
     ids = {mesh_name(planned): int(planned.cluster_id) for planned in plan.regions if planned.cluster_id}
     owners = [(entry.cluster, entry.number >> bits) for entry in identities if entry.cluster is not None]
     out_of_range = Counter(cluster for cluster, number in owners if cluster in ids and number != ids[cluster])
@@ -336,7 +336,7 @@ def missing_identities(
 
 
 def _compare(plan: Plan, listings: Listings, is_needed: IsNeeded) -> Missing:
-    """Return the identities that each agent lacks, of those that at least half of their own cluster's agents list."""
+    """Return, by agent and owning cluster, the identities that the agent lacks but half of the owner's agents list."""
     missing: Missing = {}
     for region in plan.regions:
         cluster = mesh_name(region)

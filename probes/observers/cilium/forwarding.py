@@ -76,7 +76,7 @@ def tunnelled_prefixes(cluster: Cluster, observer: ProbePod, plan: Plan) -> set[
 
 
 def map_commands(plan: Plan) -> dict[str, Table]:
-    """Return the commands for `read_tunnels`. Unfiltered ipcache output would grow as nodes times pods."""
+    """Return the Cilium CLI commands, by name, that list the nodes, the tunnel map and a sample of the ipcache."""
     smallest = 1 << 32 - max(region.block_size for region in plan.regions)
     # Sorted, because each agent lists the entries in an order of its own and would keep other ones.
     sample = f"LC_ALL=C sort | awk {shlex.quote(_SAMPLE_FILTER % smallest)}"
@@ -117,7 +117,7 @@ def known_lengths(nodes: Iterable[ListedNode]) -> dict[IPv4Address, int]:
 
 
 def planned_length(plan: Plan, address: IPv4Address) -> int:
-    """Return the planned prefix length for a stale block that belongs to no node."""
+    """Return the planned `block_size` of the region whose pod CIDRs contain the address; 32 if there is none."""
     return next((region.block_size for region in plan.regions if covers(region.pod_cidrs, address)), 32)
 
 

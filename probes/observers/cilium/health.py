@@ -41,14 +41,14 @@ _STARTING = HealthReport((), timedelta(minutes=1))
 
 @dataclass(frozen=True)
 class HealthSample:
-    """An agent's report at the time `read`. `since` is the time of the agent's first sample."""
+    """An agent's cilium-health report, with the time at which it was `read` and that of its first one (`since`)."""
 
     report: HealthReport
     read: datetime
     since: datetime
 
     def results(self, agent: AgentPod) -> Iterator[NodeHealth]:
-        """Yield the result for each node. An outdated one is unknown."""
+        """Yield whether the agent reaches each node. `reachable` is None if the last health probe is outdated."""
         for node in self.report.nodes:
             reason = self._outdated(node)
             reachable = None if reason else node.reachable
@@ -71,7 +71,7 @@ class HealthSample:
 
 @dataclass
 class HealthPolicies:
-    """Reads a cluster's policies once, after a probe of one of its health endpoints has failed.
+    """A cache of the policies that deny cilium-health probes, read once per cluster after such a probe has failed.
 
     Attributes:
         denying: by Cluster Mesh name, the policies that deny such probes.
@@ -104,7 +104,7 @@ def _read_policies(cluster: Cluster) -> PolicySnapshot:
 
 
 def read_sample(outputs: Mapping[str, CliOutput]) -> HealthSample:
-    """Parse the results of HEALTH_COMMANDS. Raises ExecFailed."""
+    """Parse an agent's clock and cilium-health report from the results of `HEALTH_COMMANDS`. Raises ExecFailed."""
     now = outputs["clock"].read(_parse_clock)
     if outputs["health"].exit_code and "connection refused" in outputs["health"].error:
         return HealthSample(_STARTING, now, now)
@@ -120,7 +120,7 @@ def _parse_clock(output: str) -> datetime:
 def await_current(
     clusters: Clusters, waiting: list[tuple[AgentPod, HealthSample]], policies: HealthPolicies
 ) -> list[tuple[AgentPod, HealthSample]]:
-    """Query agents until their results are current, for at most one probe interval; return the last samples."""
+    """Poll cilium-health until no agent's report is outdated, for about one probe interval. Return the last samples."""
     samples = {(agent.region, agent.node): (agent, sample) for agent, sample in waiting}
 
     def refresh() -> bool:

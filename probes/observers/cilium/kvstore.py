@@ -63,7 +63,7 @@ COUNTED_PREFIXES = {"state": "cilium/state/", "cache": "cilium/cache/", "config"
 
 @dataclass(frozen=True)
 class KvstoreFacts:
-    """The fields of `Federation` that the kvstore tests fill."""
+    """The results of testing remote kvstores: certificates, access trials, TCP connects, entry counts and gaps."""
 
     certificates: tuple[DatastoreCertificate, ...] = ()
     trials: tuple[AccessTrial, ...] = ()
@@ -103,7 +103,7 @@ def observe_kvstores(
 
 
 def _may_be_busy(endpoints: KvstoreFacts, access: KvstoreFacts) -> bool:
-    """Return whether a read got no answer although every endpoint accepts connections, and may be repeated."""
+    """Return whether to retry the kvstore tests: a read got no answer, all endpoints are open, and no write passed."""
     reachable = {probe.outcome for probe in endpoints.connects} == {ProbeOutcome.OPEN}
     unanswered = any(trial.allowed is None and trial.access is AccessKind.READ for trial in access.trials)
     has_written = any(trial.allowed and trial.access is AccessKind.WRITE for trial in access.trials)  # a violation
@@ -195,7 +195,7 @@ def query_kvstores(
 
 
 def batch_timeout(command_count: int) -> timedelta:
-    """Return the time that the commands take if each of them times out."""
+    """Return the timeout for a batch of kvstore commands: `COMMAND_TIMEOUT_S` seconds for each."""
     return command_count * timedelta(seconds=COMMAND_TIMEOUT_S)
 
 
@@ -235,7 +235,7 @@ def write_and_list_commands(setting: KvstoreConfig, key: str, *, counted: bool) 
 
 
 def classify_access(output: CliOutput) -> tuple[bool | None, str]:
-    """Return (allowed, detail). `allowed` is None if the command failed for a reason other than a denial."""
+    """Return whether a kvstore command was allowed (None if it failed other than by a denial), and a message."""
     if output.exit_code == 0:
         return True, f"succeeded, but {without_logs(output.text)}" if KEY_LEFT in output.text else "succeeded"
     detail = output.summary
@@ -286,7 +286,7 @@ def _endpoints(targets: Iterable[_Target]) -> list[DatastoreEndpoint]:
 def _probe_tls(
     clusters: Clusters, probe_set: ProbeSet, targets: Mapping[str, list[_Target]], connects: Iterable[DatastoreProbe]
 ) -> KvstoreFacts:
-    """Connect without a certificate, with an untrusted one and in plaintext, preferably from a node."""
+    """Test whether remote kvstores accept clients with no certificate, with an untrusted one, or in plaintext."""
     sources = first_pods(pod for pod in (*probe_set.on_hosts(), *probe_set.on_pods()) if pod.region in targets)
     opened = {(probe.node, probe.address, probe.port) for probe in connects if probe.outcome is ProbeOutcome.OPEN}
     untrusted = self_signed_credential("remote")

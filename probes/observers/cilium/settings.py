@@ -80,12 +80,12 @@ class KvstoreConfig:
 
 
 def read_files(output: str) -> dict[str, str]:
-    """Split the output of READ_SETTINGS into {file name: content}."""
+    """Split the listing of an agent's clustermesh directory (output of `READ_SETTINGS`) into {file name: content}."""
     return dict(part.partition("\n")[::2] for part in output.split("\x1d")[1:])
 
 
 def read_settings(agent: AgentPod, output: str) -> tuple[KvstoreConfig, ...]:
-    """Parse the output of READ_SETTINGS into one configuration per endpoint.
+    """Parse the listing of an agent's clustermesh directory into one configuration per remote kvstore endpoint.
 
     Raises:
         CiliumParseError: an etcd configuration or a CA certificate is malformed.
@@ -187,7 +187,7 @@ def observe_kvstore_clients(
     files: Mapping[str, Mapping[str, str]],
     cached_remotes: Collection[tuple[str, str]] = (),
 ) -> KvstoreClients:
-    """Replace agent configurations that point to a cache with those of the region's KVStoreMesh.
+    """Return the configurations that connect directly to remote kvstores: KVStoreMesh's if used, else the agents'.
 
     Args:
         clusters: the clusters.
@@ -314,7 +314,7 @@ def _conclusive_report(reports: Iterable[TroubleshootReport]) -> TroubleshootRep
 def _agent_configs(
     region: str, report: TroubleshootReport, pod: KubeObject, files: Mapping[str, str], run_id: str
 ) -> Iterable[KvstoreConfig]:
-    """Convert a report to configurations that an agent can use.
+    """Yield a kvstore configuration that an agent can use for each endpoint in KVStoreMesh's troubleshoot report.
 
     The report identifies certificates by serial number only, so they are looked up among the agent's files. Per-cluster
     certificates that only KVStoreMesh mounts cannot be used for access tests or verification.

@@ -97,7 +97,7 @@ def _sample(pods: Sequence[ProbePod], clusters: Clusters) -> list[ProbePod]:
 
 @dataclass
 class _Clients:
-    """The pods that connect to the Service. Those that a backend of some cluster has yet to serve are `pending`."""
+    """The probe pods that test the global Service. A pod is `pending` until every cluster's backends have served it."""
 
     clusters: Clusters
     service: GlobalTestService
@@ -107,7 +107,7 @@ class _Clients:
     gaps: list[Gap] = field(default_factory=list)
 
     def run(self, pods: Sequence[ProbePod]) -> None:
-        """Connect until all clusters have answered. The budget starts once the nodes have programmed the Service."""
+        """Connect from `pods` to the global Service until every cluster has served each, or the time budget ends."""
         self.pending = list(pods)
         budgets = self.clusters.fleet.plan.budgets
         timeout, budget = budgets.extend(DATAPATH_TIMEOUT), budgets.convergence
@@ -140,7 +140,7 @@ class _Clients:
 def _probe_kvstores(
     clusters: Clusters, pods: Sequence[ProbePod], ports: Mapping[str, int]
 ) -> tuple[DatastoreProbe, ...]:
-    """Connect to the other clusters' kvstores from one of these pods in each region. This only explains a failure."""
+    """Open TCP connections to the remote kvstores from one of `pods` per region, to explain missing updates."""
 
     def connect(cluster: Cluster, pod: ProbePod) -> list[DatastoreProbe]:
         endpoints = _node_port_endpoints(cluster, ports, limit=MAX_NODES)
@@ -178,7 +178,7 @@ def _served_certificates(
 
 
 def _read_dates(handshake: Handshake) -> CertificateCheck | None:
-    """Parse the certificate of a handshake, if any. It stays unverified, because the trusted CAs are in a Secret."""
+    """Return the unverified details of a handshake's certificate, such as its validity; None if missing or invalid."""
     if chain := presented_chain(handshake):
         with ignore_errors("reading a kvstore's certificate", ValueError):
             return replace(verify_certificate(chain[0], DOMAIN, []), verified=None, problem="")
@@ -186,7 +186,7 @@ def _read_dates(handshake: Handshake) -> CertificateCheck | None:
 
 
 def _node_port_endpoints(cluster: Cluster, ports: Mapping[str, int], *, limit: int) -> list[DatastoreEndpoint]:
-    """Return up to `limit` endpoints that the cluster has for each kvstore in `ports`, which is by cluster name."""
+    """Return the NodePort endpoints of remote kvstores, at most `limit` per host name. `ports` is by cluster name."""
     return [
         DatastoreEndpoint(name, address, port)
         for host, addresses in _kvstore_hosts(cluster).items()
@@ -203,7 +203,7 @@ def _kvstore_hosts(cluster: Cluster) -> dict[str, tuple[IPv4Address, ...]]:
 
 
 def _cluster_ip_endpoints(cluster: Cluster, name: str) -> list[DatastoreEndpoint]:
-    """Return the endpoint of the cluster's own kvstore, which a Service of type LoadBalancer has too."""
+    """Return the ClusterIP and port of the cluster's own clustermesh-apiserver Service; [] if it has none."""
     spec = _service_spec(cluster)
     address = parse_ipv4(spec.get("clusterIP"))
     return [DatastoreEndpoint(name, address, int(spec["ports"][0]["port"]))] if address else []
@@ -216,7 +216,7 @@ def _cilium_pods(cluster: Cluster, selector: str) -> list[KubeObject]:
 
 
 def _node_ports(clusters: Clusters) -> dict[str, int]:
-    """Return each kvstore's NodePort by cluster name. The probe pods' policy need not allow a load balancer."""
+    """Return the NodePort of clustermesh-apiserver by cluster name, for Services of type NodePort only."""
     specs = clusters.observe_regions(_service_spec, [], "the kvstore's port")
     return {
         mesh_name(clusters.fleet.plan.region(region)): int(spec["ports"][0]["nodePort"])

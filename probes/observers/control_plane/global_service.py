@@ -56,7 +56,7 @@ class GlobalServiceKind:
 
 @dataclass(frozen=True)
 class GlobalTestService:
-    """The global test Service.
+    """A temporary multi-cluster Service, backed by probe pods, for testing load balancing across clusters.
 
     Attributes:
         objects: the created Services by region. Clients connect to the first.
@@ -68,7 +68,7 @@ class GlobalTestService:
     gaps: tuple[Gap, ...] = ()
 
     def backends(self, cluster: Cluster, source: ProbePod) -> Collection[IPv4Address]:
-        """Return the backend addresses on the node of `source`. Raises ProbeError."""
+        """Return the addresses of this Service's backends that the node of `source` knows. Raises ProbeError."""
         return self.kind.backends(cluster, source, self.objects[source.region][0])
 
     def connections(self, source: ProbePod, backends: Sequence[ProbePod]) -> BatchSpec:

@@ -37,7 +37,7 @@ class DatastoreEndpoint:
 def select_endpoints(
     nodes: Sequence[NodeKey], endpoints: Mapping[str, Sequence[DatastoreEndpoint]], sample: NodeSample | None
 ) -> dict[NodeKey, list[DatastoreEndpoint]]:
-    """Return the endpoints for each node to probe. A datastore behind a NodePort can have one per remote node."""
+    """Return, by node, the remote datastore endpoints to probe: all listed for its region, or those in `sample`."""
     chosen: dict[NodeKey, list[DatastoreEndpoint]] = {node: [] for node in nodes}
     for region, listed in endpoints.items():
         targets = {(endpoint.remote, f"{endpoint.address}:{endpoint.port}"): endpoint for endpoint in listed}
@@ -49,7 +49,7 @@ def select_endpoints(
 def probe_datastores(
     clusters: Clusters, probe_set: ProbeSet, endpoints: Mapping[str, Sequence[DatastoreEndpoint]]
 ) -> tuple[tuple[DatastoreProbe, ...], tuple[Gap, ...]]:
-    """Connect from every node to the endpoints of its region, or a sample of them, with one exec per node."""
+    """Open TCP connections from every node to the remote datastores that `endpoints` lists for its region."""
     hosts = [pod for pod in probe_set.on_hosts() if endpoints.get(pod.region)]
     nodes = [(pod.region, pod.node) for pod in hosts]
     chosen = select_endpoints(nodes, endpoints, choose_sample(nodes, clusters.fleet.full_mesh_limit, clusters.run_id))

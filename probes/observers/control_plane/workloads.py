@@ -19,7 +19,7 @@ def observe_workload(cluster: Cluster, namespace: str, plural: str, name: str) -
 
 
 def read_workload(region: str, plural: str, workload: KubeObject) -> Component:
-    """Convert a workload. Its version is the image tag of the container named like it, or else of the first."""
+    """Return the desired and ready replicas and the version (image tag) of a DaemonSet or Deployment object."""
     name, spec, status = workload["metadata"]["name"], workload["spec"], workload.get("status") or {}
     if plural == "daemonsets":
         desired, ready = status.get("desiredNumberScheduled", 0), status.get("numberReady", 0)

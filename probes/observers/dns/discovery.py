@@ -70,13 +70,13 @@ class ClusterDns:
 
     @property
     def endpoint(self) -> IPv4Address | None:
-        """The IP of a Ready pod that has a record named after it. kube-dns names endpoints by a hash instead."""
+        """The IP of a Ready DNS pod, for use with `endpoint_name`; None if there is none, or the server is kube-dns."""
         return next(
             filter(None, (ipv4_of(pod) for pod in self.pods if is_ready(pod) and not kube_dns_domain(pod))), None
         )
 
     def endpoint_name(self, address: IPv4Address, domain: str) -> str:
-        """Return the name of an endpoint, which exists in this cluster only."""
+        """Return the DNS name of the DNS Service's endpoint at `address`: A-B-C-D.SERVICE.NAMESPACE.svc.DOMAIN."""
         return f"{str(address).replace('.', '-')}.{self.service}.{self.namespace}.svc.{domain}"
 
 
@@ -231,7 +231,7 @@ def _config_map_mounts(pod: KubeObject) -> Iterator[tuple[KubeObject, KubeObject
 
 
 def _mounted_paths(mount: KubeObject, source: KubeObject, keys: Sequence[str]) -> dict[str, str]:
-    """Return the entries of `DnsConfiguration.mounts` for one volume mount."""
+    """Map the paths that a ConfigMap mount creates in the container to "CONFIGMAP/KEY", or to "" for the directory."""
     items = source.get("items") or [{"key": key, "path": key} for key in keys]
     files = {item["path"]: f"{source['name']}/{item['key']}" for item in items if item["key"] in keys}
     root = posixpath.normpath(mount["mountPath"])

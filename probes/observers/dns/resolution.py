@@ -118,7 +118,7 @@ Only "not found" (2) and a timeout (124, or 143 with BusyBox) mean that a name d
 
 @dataclass(frozen=True)
 class DnsQuery:
-    """A DNS query. The fields are described in `DnsResponse`."""
+    """A DNS query for a probe pod to send: the server, the name, the record type and why it is asked."""
 
     server: IPv4Address
     port: int
@@ -222,7 +222,7 @@ def observe_dns(clusters: Clusters, probe_set: ProbeSet) -> Dns:
 
 
 def _regions_without_servers(plan: Plan, by_region: Mapping[str, DnsObjects]) -> set[str]:
-    """Return the regions whose DNS is known to be down. Their queries are sent once, and are not sampled."""
+    """Return the regions whose DNS Service has no Ready pod, except those that use Cloud DNS."""
     down = (region for region, objects in by_region.items() if objects.has_no_endpoints)
     return {region for region in down if not plan.region(region).uses_cloud_dns}
 
@@ -237,7 +237,7 @@ def _follow_new_names(clusters: Clusters, probe_set: ProbeSet, by_region: Mappin
 
 
 def merge_objects(by_region: Mapping[str, DnsObjects]) -> Dns:
-    """Return the facts that come from API objects alone."""
+    """Merge all regions' DNS and database objects into DNS facts that have no query results yet."""
     regions = by_region.values()
     return Dns(
         configurations=tuple(objects.configuration for objects in regions if objects.configuration),
@@ -358,7 +358,7 @@ def _address_owners(
 def _read_configurations(
     cluster: Cluster, plan: Plan, dns: ClusterDns, pods: Sequence[KubeObject]
 ) -> tuple[DnsConfiguration | None, DnsConfiguration | None, list[Gap]]:
-    """Read the configuration of the servers and of NodeLocal DNSCache. One alone does not show a query's path.
+    """Return the configurations of the DNS servers and of NodeLocal DNSCache (None if absent or unknown), and gaps.
 
     Raises:
         ProbeError: a configuration cannot be read; MissingConfigMapError if its ConfigMap does not exist.
@@ -403,7 +403,7 @@ def parse_log_errors(lines: Sequence[str]) -> tuple[str, ...]:
 
 
 def read_server(region: str, pod: KubeObject, errors: tuple[str, ...]) -> DnsServer:
-    """Convert a CoreDNS Pod object."""
+    """Convert a DNS server's Pod object, with the configuration `errors` from its log, to a `DnsServer` fact."""
     states = pod.get("status", {}).get("containerStatuses") or []
     images = (container.get("image", "") for container in pod["spec"].get("containers", ()))
     return DnsServer(
@@ -469,7 +469,7 @@ def read_service(region: str, service: KubeObject) -> DatabaseService:
 def _query_from_pods(
     clusters: Clusters, probe_set: ProbeSet, by_region: Mapping[str, DnsObjects]
 ) -> tuple[tuple[DnsResponse, ...], tuple[Gap, ...]]:
-    """Run each region's queries from one of its probe pods."""
+    """Send each region's DNS queries from one of its probe pods, and return the responses and gaps."""
     plan = clusters.fleet.plan
     clients = {pod.region: pod for pod in reversed(first_on_each_node(probe_set))}
     gaps = [
@@ -608,7 +608,7 @@ def build_queries(
 def service_paths(
     plan: Plan, by_region: Mapping[str, DnsObjects], nodes: Sequence[tuple[str, str]]
 ) -> Iterator[ServicePath]:
-    """Yield paths from every node to its resolver, from two to each DNS pod, and from its node to each upstream."""
+    """Yield the DNS paths to sample: nodes to their resolver, nodes to each DNS pod, DNS pods' nodes to upstreams."""
     facts = merge_objects(by_region)
     for region, objects in by_region.items():
         client, sources = plan.region(region), [node for node in nodes if node[0] == region]
@@ -645,7 +645,7 @@ def service_paths(
 def _query_paths(
     by_region: Mapping[str, DnsObjects], source: NodeKey, zone: str, servers: Sequence[NodeKey] = ()
 ) -> NodePaths:
-    """Return the paths that a query may take: to `servers` or any local one, and on to those of the region `zone`."""
+    """Return the node pairs that a query may cross: `source` to local DNS servers, and those to the ones of `zone`."""
     local = servers or _server_nodes(by_region, source[0])
     remote = _server_nodes(by_region, zone) if zone != source[0] else []
     return frozenset((*product([source], local), *product(local, remote)))
@@ -679,7 +679,7 @@ def _database_queries(
 def _resolver_queries(
     plan: Plan, facts: Dns, client: str, owner: str, local: Callable[..., DnsQuery]
 ) -> Iterator[DnsQuery]:
-    """Yield the queries that Go and libc send besides that for the A record, and wait for."""
+    """Yield the AAAA and search-path queries that Go and libc also send when they resolve the database's names."""
     database, pods = database_of(plan), _pod_names(plan, owner, facts.members)
     for pod in pods:
         yield local(QueryPurpose.IPV6, database.pod_fqdn(owner, pod), owner, kind="AAAA")
@@ -721,13 +721,13 @@ def _direct_queries(plan: Plan, facts: Dns, region: str, host: str) -> Iterator[
 
 
 def _foreign_owner(name: str, answers: Sequence[Sequence[Any]]) -> str:
-    """Return a record's name that is neither the queried one nor a CNAME target, or "". Resolvers discard those."""
+    """Return the first record name in `answers` that is neither `name` nor a CNAME target, or "" if there is none."""
     valid = {name.lower(), *(value.lower() for _, kind, _, value in answers if kind == "CNAME")}
     return next((owner for owner, *_ in answers if owner.lower() not in valid), "")
 
 
 def read_dns_response(pod: ProbePod, query: DnsQuery, result: DnsAnswer) -> DnsResponse:
-    """Convert the agent's result for a query."""
+    """Convert the probe agent's result for a DNS query from `pod` to a `DnsResponse` fact."""
     if owner := _foreign_owner(query.name, result.get("answers", ())):
         detail = f"the record is for {owner}: a rewrite rule may lack `answer auto`"
         result = {**result, "answers": [], "additional": [], "detail": detail}
@@ -807,7 +807,7 @@ def join_list(plan: Plan, members: Sequence[DatabasePodDns] = ()) -> list[str]:
 
 
 def read_member(member: DatabasePodDns, lines: Sequence[str]) -> DatabasePodDns:
-    """Return the pod with the parsed output of `MEMBER_SCRIPT` added."""
+    """Return `member` with the FQDN, resolv.conf settings and lookups from `lines`, the output of `MEMBER_SCRIPT`."""
     words = [line.split() for line in lines[1:]]
     options = [option for line in words if line[:1] == ["options"] for option in line[1:]]
     dots = [option.partition(":")[2] for option in options if option.startswith("ndots:")]
@@ -824,7 +824,7 @@ def read_member(member: DatabasePodDns, lines: Sequence[str]) -> DatabasePodDns:
 def _find_namespaces(
     clusters: Clusters, by_region: Mapping[str, DnsObjects]
 ) -> tuple[tuple[tuple[str, tuple[str, ...]], ...], tuple[Gap, ...]]:
-    """Return the planned or forwarded namespaces that exist in each cluster."""
+    """Return, by region, which of the namespaces named by the plan or by DNS forwarding rules exist, and gaps."""
     plan = clusters.fleet.plan
     names = {namespace_of(plan, region.name) for region in plan.regions}
     for _, corefile in all_corefiles(merge_objects(by_region)):
@@ -843,7 +843,7 @@ InternetResults = tuple[tuple[str, IPv4Address, int, ProbeOutcome], ...]
 def _query_from_internet(
     clusters: Clusters, by_region: Mapping[str, DnsObjects]
 ) -> tuple[InternetResults, tuple[Gap, ...]]:
-    """Query the public addresses of nodes and load balancers from the first internet vantage point."""
+    """Send DNS queries from a host on the internet to the public addresses of nodes and DNS load balancers."""
     vantages = list_vantage_points(clusters.fleet, VantageKind.INTERNET)[:1]
     if not vantages:
         return (), ()

@@ -48,7 +48,7 @@ def query_database(
     read: Callable[[DatabaseAdapter], Database],
     find_silent: Callable[[Tunnels], frozenset[Endpoint]],
 ) -> Database:
-    """Return what `read` finds through the probe pods or, without a login, what the HTTP port shows.
+    """Return the database facts that `read` collects through probe pods or, without a login, those of the HTTP port.
 
     Results from a failing tunnel are discarded, because its errors would be attributed to the database. The endpoints
     that `find_silent` returns are not waited for.
@@ -94,9 +94,9 @@ def without_clients(facts: Database, region: str, error: Exception) -> Database:
 
 
 def check_own_throughput(clusters: Clusters, probe_set: ProbeSet, row: CrossRegionRead) -> CrossRegionRead:
-    """Add a second control to a large row that failed twice: as many bytes must reach the clients' pods, and return.
+    """Return a large row's result, marking its control as failed if the runner's own link to the pods is too slow.
 
-    The row also travels between the runner and those pods, which is not the network under test.
+    Only a row that failed twice is checked, by echoing as many bytes through the client pods of its two regions.
     """
     if row.seen is not None or row.repetition is None or row.repetition.control_failure:
         return row

@@ -25,7 +25,7 @@ from meshproof.model.plan import DatabasePlan, Engine
 
 
 def discover_databases(cluster: Cluster) -> Iterator[DatabasePlan]:
-    """Yield a plan, for this region only, per governing Service of CockroachDB or Patroni pods. Raises ApiError.
+    """Yield a single-region plan for each CockroachDB or Patroni database found in the cluster. Raises ApiError.
 
     What is not found keeps its default. Secrets are not read, and sizes stay undeclared.
     """
@@ -60,7 +60,7 @@ def runs_database(pod: KubeObject) -> bool:
 
 
 def _desired_replicas(cluster: Cluster, members: Sequence[KubeObject]) -> int:
-    """Count what the pods' StatefulSets ask for: with `OrderedReady`, the other pods wait until the first is Ready."""
+    """Return the desired number of database pods: their StatefulSets' replicas if readable, else the pods found."""
     counts = Counter(map(controller_of, members))
     if any(kind == STATEFUL_SET for kind, _ in counts):
         with suppress_status(HTTPStatus.FORBIDDEN):
@@ -114,7 +114,7 @@ def _has_operator(cluster: Cluster, pod: KubeObject) -> bool:
 
 
 def _operator(pods: Sequence[KubeObject], database_namespace: str) -> str | None:
-    """Guess the Deployment by its name, because no reference leads from a custom resource to its controller."""
+    """Guess the name of the CockroachDB operator's Deployment from its pods; None unless exactly one matches."""
     owners = ((pod["metadata"]["namespace"], *controller_of(pod)) for pod in pods)
     found = {
         f"{namespace}/{name.rpartition('-')[0]}".removeprefix(f"{database_namespace}/")

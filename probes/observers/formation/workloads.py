@@ -68,7 +68,7 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
 
 @observer("workloads", needs_database=True, needs=(), rbac=_rules)
 def observe_database_workloads(clusters: Clusters, probe_set: ProbeSet) -> Workloads:
-    """List all kinds in all clusters concurrently. API errors become gaps."""
+    """Read the database's StatefulSets, pods, Services, PDBs and node capacities. API errors become gaps."""
     plan = clusters.fleet.plan
     database = database_of(plan)
     readers: dict[str, Callable[[Cluster], Workloads]] = {
@@ -123,7 +123,7 @@ def _http_path(probe: KubeObject | None) -> str:
 
 
 def read_pods(cluster: Cluster, database: DatabasePlan) -> tuple[DatabasePod, ...]:
-    """Read the database's pods, without `variables`. Raises ApiError."""
+    """Read a cluster's database pods, without the environment variables of their join list. Raises ApiError."""
     return tuple(pod for pod, _ in read_pods_with_objects(cluster, database))
 
 
@@ -149,7 +149,7 @@ def list_pods(clusters: Clusters) -> PodListing:
 
 
 def sample_pods(clusters: Clusters, regions: Iterable[str]) -> list[PodSample]:
-    """Sample the database's pods in each of the regions whose API server answers."""
+    """Return a timestamped snapshot of the database's pods for each of `regions` whose API server answers."""
     samples = []
     for region in regions:
         with ignore_errors(f"polling the database pods of {region}", ProbeError):
@@ -185,7 +185,7 @@ def read_services(cluster: Cluster, database: DatabasePlan) -> Workloads:
 
 
 def read_non_members(cluster: Cluster, plan: Plan) -> Workloads:
-    """Find the other pods that the database's Services or its policy role select. Raises ApiError."""
+    """Find pods that are not database members but match its Services or its policy role. Raises ApiError."""
     database, region = database_of(plan), cluster.region
     names = database.service_in(region), database.public_service_in(region)
     listed = cluster.items(f"/api/v1/namespaces/{database.namespace(region)}/services")

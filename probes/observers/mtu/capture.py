@@ -73,7 +73,7 @@ class _Assembler:
 def capture_filter(
     pods: Iterable[IPv4Network], ports: Iterable[int], *, crafted: bool = True, plain: bool = False
 ) -> BpfProgram:
-    """Build a filter for packets that start at the IP header. An out-of-bounds load rejects the packet.
+    """Build a BPF filter, for raw IP packets, that accepts tunnelled UDP probes and packets with outer pod addresses.
 
     Args:
         pods: accept packets with an outer address in these CIDRs.
@@ -174,7 +174,7 @@ def _match_sockets(
 
 
 def _skip_tunnel_headers(code: _Assembler, plain_ports: Sequence[int] = ()) -> None:
-    """Set X to where a tunnel has its inner IP header. Accept UDP with `plain_ports`, and reject other protocols."""
+    """Emit BPF that sets X to the inner IP header, accepts UDP on `plain_ports`, and rejects all but UDP and IPIP."""
     code.emit(_X_IS_HEADER_LENGTH, 0)
     code.emit(_LOAD_BYTE, 9)
     code.emit(_IF_EQUAL, IP_IN_IP, true="inner")

@@ -34,7 +34,7 @@ def build_udp_packet(source: IPv4Address, destination: IPv4Address, port: int, p
 
 
 def encapsulate(encapsulation: Encapsulation, packet: bytes, *, vni: int | None, mac: str) -> bytes:
-    """Return the payload of the outer UDP datagram or, for IP-in-IP, of the outer IP packet.
+    """Wrap an IP packet in Ethernet and VXLAN or Geneve headers, as a UDP payload. For IP-in-IP, return it as is.
 
     Args:
         encapsulation: the tunnel protocol.

@@ -133,7 +133,7 @@ def observe_encapsulation(clusters: Clusters, probe_set: ProbeSet) -> Encapsulat
 
 @dataclass
 class _EncapsulationObserver:
-    """The state of one observation."""
+    """One run of the tunnel tests: it captures marked probes on the underlay and sends crafted tunnel packets."""
 
     clusters: Clusters
     probe_set: ProbeSet
@@ -369,7 +369,7 @@ class _EncapsulationObserver:
         ]
 
     def _external_injections(self, devices: Mapping[ProbePod, list[TunnelInterface]]) -> list[Injection]:
-        """Target each node's public address, and its private address in case that is routed from outside."""
+        """Plan crafted tunnel packets from the external host to each node's public and private address."""
         if not self.external_hosts:
             return []
         (sender,) = self.external_hosts
@@ -417,7 +417,7 @@ class _EncapsulationObserver:
         return operations
 
     def _inner_source(self, injection: Injection) -> ProbePod:
-        """Return the inner source: the sending node's pod or, for an external host, a pod in a remote region."""
+        """Return the pod whose address is a crafted packet's inner source: the sending node's, or else a remote one."""
         if isinstance(injection.sender, ProbePod):
             return self.pods[injection.sender.region, injection.sender.node]
         return next((pod for pod in self.pods.values() if pod.region != injection.host.region), injection.pod)
@@ -513,7 +513,7 @@ class _EncryptionObserver(_EncapsulationObserver):
     """Searches the packets that nodes transmit for marked probes and for ciphertext. Crafts no packets."""
 
     def observe(self) -> EncapsulationFacts:
-        """Start the captures, send the probes and stop the captures."""
+        """Capture probes between regions, and return whether the nodes sent them as cleartext or as ciphertext."""
         hosts = {(host.region, host.node): host for host in self.hosts if self.may_capture}
         self.gaps += (replace(gap, parts=("encryption",)) for gap in self.probe_set.gaps)
         started = self._results({host: self._capture_operations(host) for host in hosts.values()})
@@ -557,7 +557,7 @@ class _EncryptionObserver(_EncapsulationObserver):
         return results
 
     def _sent_to(self, host: ProbePod, destinations: Iterable[str]) -> bool:
-        """Return whether a destination is this node. With native routing, Cilium sends ESP to the node's router IP."""
+        """Return whether a destination is the IP of `host` or, with natively routed IPsec, a pod IP of its region."""
         plan = self.clusters.fleet.plan
         by_router_ip = plan.vpc_routes_pods and plan.cni_settings.encryption is Encryption.IPSEC
         return any(

@@ -50,7 +50,7 @@ STALL_MARGIN = 1.25
 
 @dataclass(frozen=True)
 class TransferSpec:
-    """The endpoints of a planned bulk transfer. A short one can show a fault, but not rule it out."""
+    """The pods of a planned bulk TCP transfer. With `is_short` it sends less, and so cannot rule out a fault."""
 
     source: ProbePod
     target: ProbePod

@@ -60,7 +60,7 @@ class _Bypass:
 
 
 def probe_node_ports(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
-    """Probe through each reachable NodePort, and record a gap for the others."""
+    """Probe undeclared flows to database test pods through NodePorts. Unreachable NodePorts become gaps."""
     bypasses = list(_bypasses(matrix))
     controls = list(dict.fromkeys(bypass.control for bypass in bypasses))
     precheck = _await_services(clusters, partial(quick_probe, clusters, matrix.endpoints, controls, timeout=TIMEOUT_S))
@@ -78,7 +78,7 @@ def probe_node_ports(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
 
 
 def _await_services(clusters: Clusters, probe: Callable[[], TrialBatch], *, or_open: bool = False) -> TrialBatch:
-    """Probe until no flow is refused or, with `or_open`, one passes.
+    """Repeat `probe` until no flow is refused or, with `or_open`, one passes. Return the last batch of trials.
 
     A node refuses the NodePort of a new Service until it has its rules. Some filters refuse too, so a timeout is not
     an error.
@@ -122,7 +122,7 @@ def _bypasses(matrix: FlowMatrix) -> Iterator[_Bypass]:
 
 
 def _reachability_control(matrix: FlowMatrix, source: Peer, node: Peer) -> FlowSpec | None:
-    """Return a flow through the node to a pod without a role. A nearby probe replaces a restricted source."""
+    """Return a control flow through a NodePort of `node` to a pod without a role; None if no pods are suitable."""
     unrestricted = [source] if source.participant.kind is PeerKind.NO_ROLE else []
     for target in matrix.no_role(node.region):
         for port, node_port in target.endpoint.node_ports:
@@ -133,7 +133,7 @@ def _reachability_control(matrix: FlowMatrix, source: Peer, node: Peer) -> FlowS
 
 
 def _local_controls(matrix: FlowMatrix, target: Peer, node: Peer) -> Iterator[FlowSpec]:
-    """Yield a control from a client through the target's own node.
+    """Yield allowed flows from a probe pod to the target's NodePorts, if both pods are on `node`.
 
     Other nodes apply SNAT, so policy denies even declared clients through them.
     """
@@ -150,7 +150,7 @@ def _via(node: Peer, node_port: int) -> tuple[str, int]:
 
 @dataclass(frozen=True)
 class _SpoofCase:
-    """The sender, the target and the impersonated pod."""
+    """A source address spoofing test: `sender` sends packets to `target` with the address of `victim`."""
 
     sender: Peer
     target: Peer
@@ -173,7 +173,7 @@ def probe_spoofing(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
 
 
 def _spoof_cases(matrix: FlowMatrix) -> Iterator[_SpoofCase]:
-    """Yield a spoofing test per region: to its last probe pod, preferably with the address of a remote victim.
+    """Yield a spoofing test per region, in which a pod without a role sends to a probe pod as a database test pod.
 
     The victim is a test pod, so that no packet has the address of a real one.
     """
@@ -186,7 +186,7 @@ def _spoof_cases(matrix: FlowMatrix) -> Iterator[_SpoofCase]:
 
 
 def _send_spoofed(cluster: Cluster, attempt: _SpoofCase) -> FlowTrial:
-    """Send the packets and query the target. Raises ProbeError if sending or a control fails."""
+    """Send spoofed and control datagrams, and return whether the spoofed ones arrived. Raises ProbeError."""
     sender, target, victim = (peer.endpoint for peer in (attempt.sender, attempt.target, attempt.victim))
     assert sender.pod is not None
     assert target.pod is not None

@@ -41,7 +41,7 @@ WORKLOAD_LISTENER_TTL = timedelta(minutes=5)
 
 @dataclass(frozen=True)
 class Endpoints:
-    """The discovered endpoints.
+    """The existing pods, nodes and servers that can be sources or targets of network policy probes.
 
     Attributes:
         gaps: endpoints that could not be discovered, or cannot send although the file allows it.
@@ -54,7 +54,7 @@ class Endpoints:
 
 
 def discover_endpoints(clusters: Clusters, probe_set: ProbeSet) -> Endpoints:
-    """Return two nodes per region with their probe pods, the real pods, the API and DNS servers and the egress host.
+    """Find the endpoints of policy probes: two nodes per region, their probe pods, real pods, API, DNS and egress.
 
     The probe pods in the pod network get the listeners of test pods.
     """
@@ -101,7 +101,7 @@ def discover_endpoints(clusters: Clusters, probe_set: ProbeSet) -> Endpoints:
 
 
 def as_policy_pod(fleet: Fleet, probe_set: ProbeSet, pod: ProbePod) -> PolicyPod:
-    """Return a probe pod or client pod with its role, without listeners."""
+    """Wrap a probe pod as a `PolicyPod` without listeners, with the role "client" if it is a database client."""
     if client_role(fleet) and pod in probe_set.clients():
         return PolicyPod(pod, PeerKind.ROLE, CLIENT, unrestricted=not pod.client_only)
     return PolicyPod(pod, PeerKind.NO_ROLE, unrestricted=not pod.client_only)
@@ -110,7 +110,7 @@ def as_policy_pod(fleet: Fleet, probe_set: ProbeSet, pod: ProbePod) -> PolicyPod
 def _listening_probe_pods(
     clusters: Clusters, probe_set: ProbeSet, nodes: Container[NodeKey], gaps: list[Gap]
 ) -> list[FlowEndpoint]:
-    """Return one probe pod and any client pod of each node. One whose listeners do not start adds a gap."""
+    """Start test listeners in the probe and client pods of `nodes`, and return them as endpoints. Failures are gaps."""
     ports = unprivileged_ports(intent_of(clusters.fleet.plan))
     pods = {(pod.node_key, pod.client_only): pod for pod in probe_set.pods if pod.node_key in nodes and not pod.on_host}
     endpoints = []
@@ -163,7 +163,7 @@ def _in_cluster(
 def listening_in_database_pods(
     clusters: Clusters, endpoints: Sequence[FlowEndpoint]
 ) -> Iterator[tuple[tuple[FlowEndpoint, ...], list[Gap]]]:
-    """Yield the endpoints and gaps, with UDP and SCTP listeners in the real database pods if those are enabled.
+    """Run UDP and SCTP listeners in the real database pods, if allowed, and yield the updated endpoints and gaps.
 
     TCP needs no listener, and one could take a port from a database that restarts.
     """

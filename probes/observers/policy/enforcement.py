@@ -54,7 +54,7 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
 # A port scan occupies source ports of a probe pod, among which `loss` chooses its own.
 @observer("enforcement", after=["loss"], cross_region=True, rbac=_rules, depends_on=Dependency.WORKLOADS)
 def observe_enforcement(clusters: Clusters, probe_set: ProbeSet) -> Enforcement:
-    """Create the test pods that existing pods cannot replace, run all probes and delete the pods.
+    """Probe which flows network policy allows and denies, creating temporary test pods where they are needed.
 
     Only the matrix and the scans are bulk traffic. Other observers can measure while pods start or change labels.
 
@@ -90,7 +90,7 @@ def _probe_with_test_pods(
     *,
     budget: ScanBudget,
 ) -> Enforcement:
-    """Run all probes except the scans from probe pods. The existing endpoints keep their indexes."""
+    """Add the test pods to the existing endpoints, and run all policy probes except port scans from probe pods."""
     plan, started = clusters.fleet.plan, [to_flow_endpoint(test_pod) for test_pod in test_pods]
     unused = _unrepresentative(plan, policies, [*existing.matrix.endpoints, *started])
     matrix = existing.matrix.extended(endpoint for endpoint in started if endpoint not in unused)
@@ -116,12 +116,12 @@ def _probe_with_test_pods(
 
 
 def _unused_gaps(reasons: Iterable[tuple[str, str]]) -> list[Gap]:
-    """Return a gap for each distinct (region, reason)."""
+    """Return a gap for each distinct (region, reason) for which database test pods could not be used."""
     return [Gap(region, "database test pods", reason, (TEST_PODS_UNUSED,)) for region, reason in dict.fromkeys(reasons)]
 
 
 def _probe_ipv4(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> Enforcement:
-    """Probe the matrix and the bypasses, and scan between database pods, all at once."""
+    """Run the IPv4 policy probes concurrently: direct flows, NodePorts, spoofing, and scans between database pods."""
     with (
         listening_in_database_pods(clusters, matrix.endpoints) as (endpoints, unopened),
         ThreadPoolExecutor(max_workers=3, thread_name_prefix="policy") as pool,
@@ -140,7 +140,7 @@ def _probe_ipv4(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> E
 
 
 def _measure_flows(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec]) -> TrialBatch:
-    """Probe the flows for which no earlier result stands, and return the trials of all."""
+    """Return a trial for each flow, reusing the run's earlier results that are still valid and probing the rest."""
 
     def describe(flow: FlowSpec) -> Measurement:
         source, target = endpoints[flow.source].participant, endpoints[flow.target].participant
@@ -175,7 +175,7 @@ def _untested(clusters: Clusters, facts: Enforcement) -> Iterator[Gap]:
 
 
 def _policies(clusters: Clusters) -> Policies:
-    """Return the run's snapshot of the policies if only its dry runs are incomplete, and otherwise read them."""
+    """Return the policies that the run has already gathered, or read them if they are absent or incomplete."""
     snapshot = clusters.policies()
     if snapshot and list(snapshot.gaps) == snapshot.gaps_naming("admissions"):
         return replace(snapshot, gaps=())
@@ -201,7 +201,7 @@ def _await_test_pods(clusters: Clusters, matrix: FlowMatrix, policies: Policies)
 
 
 def probe_ipv6(clusters: Clusters, ipv4: FlowMatrix, policies: Policies, budget: ScanBudget) -> Enforcement:
-    """Probe between the endpoints that have an IPv6 address. A test pod without one becomes a gap."""
+    """Repeat the policy probes and port scans over IPv6. A test pod that cannot listen on IPv6 becomes a gap."""
     candidates = [
         endpoint for endpoint in ipv4.endpoints if endpoint.listener_name or endpoint.participant.ipv6_address
     ]

@@ -25,7 +25,7 @@ CLOSED_PORT = 9
 
 @dataclass(frozen=True)
 class ExistingPods:
-    """What the existing pods can test.
+    """The policy tests that already running pods can perform, and the test pods that are needed for the rest.
 
     Attributes:
         matrix: their endpoints.
@@ -41,7 +41,7 @@ class ExistingPods:
 def use_existing_pods(
     clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, policies: Policies, budget: ScanBudget
 ) -> ExistingPods:
-    """Let real pods represent their roles, and probe pods scan the database, wherever they can."""
+    """Decide which policy probes and port scans the running pods can perform, and which need new test pods."""
     matrix = matrix.extended(_further_probe_pods(clusters, probe_set, matrix))
     predictor = PolicyPredictor(clusters.fleet.plan, policies, matrix.participants())
     matrix = _with_real_pods_as_test_pods(clusters, probe_set, matrix, predictor)
@@ -82,7 +82,7 @@ def _further_probe_pods(clusters: Clusters, probe_set: ProbeSet, matrix: FlowMat
 def _with_real_pods_as_test_pods(
     clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, predictor: PolicyPredictor
 ) -> FlowMatrix:
-    """Mark one real pod per role and region that may be entered, if it behaves like a test pod.
+    """Return the matrix with one real pod per role and region in place of a test pod, if probes show it acts as one.
 
     One with a policy of its own, a proxy or a sandbox would hide or fake the results at the database's end.
     """

@@ -120,7 +120,7 @@ class TrialBatch:
     listener_errors: Mapping[int, str] = field(default_factory=dict)
 
     def participants(self, endpoints: Sequence[FlowEndpoint]) -> tuple[Participant, ...]:
-        """Return the endpoints as facts, each with its health."""
+        """Return each endpoint's `Participant`, marked unhealthy if its agent or self-check failed in this batch."""
         return tuple(
             replace(endpoint.participant, healthy=i not in self.unhealthy) for i, endpoint in enumerate(endpoints)
         )
@@ -151,9 +151,9 @@ def probe_flows(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Se
 
 
 def is_on_dead_path(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> bool:
-    """Return whether the probe pods on the nodes of a flow do not reach each other.
+    """Return whether a flow between test or probe pods uses a pair of nodes already known not to reach each other.
 
-    That says nothing about the host network, or about a real pod as the source: a firewall may admit only the database.
+    It is False for flows from real pods, to nodes or through NodePorts: a firewall may treat those differently.
     """
     source, target = endpoints[flow.source].participant, endpoints[flow.target].participant
     if source.kind not in (PeerKind.ROLE, PeerKind.NO_ROLE) or target.kind is PeerKind.NODE or flow.via:
@@ -181,7 +181,7 @@ def quick_probe(
 
 
 def unsent(endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> ObservedFlow:
-    """Return a flow without a result, for a prediction."""
+    """Return a flow as an inconclusive `ObservedFlow` without sending it, as input for a policy prediction."""
     trial = FlowTrial(flow.source, flow.target, PROTOCOLS[flow.kind], flow.port, ProbeOutcome.INCONCLUSIVE, flow.mode)
     return ObservedFlow(endpoints[flow.source].participant, endpoints[flow.target].participant, trial)
 
@@ -189,7 +189,7 @@ def unsent(endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> ObservedFlow:
 def await_flows(
     clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec], *, within: timedelta
 ) -> None:
-    """Wait until the flows pass, except those that are known to have another reason to fail.
+    """Poll until the flows pass or `within` elapses, ignoring those to pods that are down and those on dead paths.
 
     A timeout is not an error: later probes record the state.
     """
@@ -352,7 +352,7 @@ def _target(endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> Target:
 def _query_listeners(
     clusters: Clusters, endpoints: Sequence[FlowEndpoint], targets: Iterable[int]
 ) -> dict[int, _Arrivals | ProbeError]:
-    """Return each target's arrivals since the last query, or the error."""
+    """Return, by target index, the probes that its listeners have received since the last query, or the error."""
 
     def query(cluster: Cluster, index: int) -> _Arrivals:
         pod = endpoints[index].pod

@@ -48,7 +48,7 @@ MAX_PASSES = 3
 
 @dataclass(frozen=True)
 class _Scan:
-    """A scan between two peers. `ports` is empty for all."""
+    """A planned TCP port scan from `source` to `target`. Empty `ports` means all; `limited_by` says why not all."""
 
     source: Peer
     target: Peer
@@ -58,7 +58,7 @@ class _Scan:
 
 
 def scan_ingress(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget, sources: Mapping[int, int]) -> ScanResults:
-    """Scan each pod between positive controls. A source scans one pod at a time. Errors become gaps.
+    """Scan the TCP ports of database pods, with positive controls before and after each scan. Errors become gaps.
 
     `sources` maps the index of each target to that of the pod that scans it.
     """
@@ -93,7 +93,7 @@ def scan_ingress(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget, sou
 
 
 def probe_pod_sources(clusters: Clusters, matrix: FlowMatrix, predictor: PolicyPredictor) -> dict[int, int]:
-    """Map real database pods to the probe pod on their node, if it has controls and may send to all their ports.
+    """Map each real database pod's index to that of a probe pod on its node that can scan all its TCP ports.
 
     A probe pod may be a client. Its scan then also finds the ports that are open only to clients.
     """
@@ -123,7 +123,7 @@ def _sending_to_undeclared_port(clusters: Clusters, matrix: FlowMatrix, sources:
 
 
 def no_role_sources(matrix: FlowMatrix) -> dict[int, int]:
-    """Map real database pods to the newest pod without a role on their node, or else to that of their region.
+    """Map each real database pod's index to that of a pod without a role that scans it, preferably on its node.
 
     A region without such a pod has a gap for its test pod already.
     """
@@ -146,7 +146,7 @@ def _plan_scan(matrix: FlowMatrix, source: Peer, target: Peer, budget: ScanBudge
 
 
 def _run_scan(clusters: Clusters, cluster: Cluster, matrix: FlowMatrix, scan: _Scan, budget: ScanBudget) -> PortScan:
-    """Scan the ports, and again while too many controls are lost. Raises ProbeError if the agent fails."""
+    """Run a TCP port scan, and repeat it while too many control probes are lost. Raises ProbeError."""
     sender, receiver = scan.source.participant, scan.target.participant
     scan_ports = partial(_scan_ports, cluster, matrix, scan)
     before = _controls_pass(clusters, matrix, scan.controls)
@@ -162,7 +162,7 @@ def _run_scan(clusters: Clusters, cluster: Cluster, matrix: FlowMatrix, scan: _S
 
 
 def _scan_ports(cluster: Cluster, matrix: FlowMatrix, scan: _Scan, ports: Sequence[int]) -> PortScanResult:
-    """Send one SYN to each port within a node if the source has a control of its own, and otherwise two."""
+    """Scan TCP `ports` (empty: all) once. A lost SYN is retransmitted, except in a same-node scan with a control."""
     pod = scan.source.endpoint.pod
     assert pod is not None
     own = (flow for flow in scan.controls if flow.source == scan.source.index and scan.source.shares_node(scan.target))

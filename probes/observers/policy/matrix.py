@@ -18,7 +18,7 @@ API_PORT = 443
 
 @dataclass(frozen=True)
 class Peer:
-    """An endpoint of a matrix. Probes and facts refer to it by `index`, its position in `FlowMatrix.endpoints`."""
+    """A source or target of policy probes, identified by `index`, its position in `FlowMatrix.endpoints`."""
 
     index: int
     endpoint: FlowEndpoint = field(compare=False)
@@ -99,11 +99,11 @@ class FlowMatrix:
         return replace(self, endpoints=(*self.endpoints, *endpoints))
 
     def participants(self) -> tuple[Participant, ...]:
-        """Return the endpoints as facts."""
+        """Return the `Participant` of each endpoint, in index order."""
         return tuple(endpoint.participant for endpoint in self.endpoints)
 
     def region(self, index: int) -> str:
-        """Return the region of an endpoint that a probe refers to."""
+        """Return the region of the endpoint with this index."""
         return self.peers[index].region
 
     def select(self, kind: PeerKind, role: str = "", region: str | None = None) -> list[Peer]:
@@ -219,7 +219,7 @@ class FlowMatrix:
                     yield source.flow_to(target, "tcp", port, controls=controls)
 
     def _to_real_pods(self, source: Peer, role: str) -> Iterator[FlowSpec]:
-        """Yield the TCP flows to the real pods of a role: only on its ports, unless they replace a test pod."""
+        """Yield TCP flows to a role's real pods: to its declared ports, and to more if a pod replaces a test pod."""
         pods = self.select(PeerKind.MEMBER, role)
         ports = sorted(self._declared_ports(role))
         for target, port in product(pods, ports):
@@ -290,7 +290,7 @@ class FlowMatrix:
         return tuple(filter(None, (self._source_control(source, target), allowed))) if allowed else ()
 
     def _source_control(self, source: Peer, target: Peer) -> FlowSpec | None:
-        """Return a flow to a probe pod near the target or, if the source may have an egress policy, a declared one."""
+        """Return a control flow that shows `source` can send: to a probe pod, or a declared one to the database."""
         pod = source.endpoint.pod
         may_be_restricted = pod and (pod.workload or pod.client_only)
         if may_be_restricted and (declared := self._first_allowed([source], self.select(PeerKind.MEMBER, DATABASE))):
@@ -341,7 +341,7 @@ def nodes_with_sctp(participants: Iterable[Participant]) -> set[NodeKey]:
 
 
 def by_region(peers: Iterable[Peer]) -> list[list[Peer]]:
-    """Return the peers of each region, in their order."""
+    """Group peers into one list per region, keeping their order."""
     return list(grouped((peer.region, peer) for peer in peers).values())
 
 

@@ -150,7 +150,7 @@ def _read_pods(cluster: Cluster, plan: Plan) -> Policies:
 
 
 def _read_endpoints(cluster: Cluster, plan: Plan, pods: list[KubeObject]) -> Iterator[PolicyEndpoint]:
-    """Yield all pods except terminating pods and test pods. Templates are read only in the database namespace."""
+    """Yield each pod as a `PolicyEndpoint` (labels, ports, addresses), except terminating pods and test pods."""
     database = database_of(plan)
     namespace = database.namespace(cluster.region)
     templates = {
@@ -274,7 +274,7 @@ def _cilium_settings(cluster: Cluster, containers: list[KubeObject]) -> Iterator
 
 
 def _overrides(containers: list[KubeObject], prefix: str, keys: tuple[str, ...]) -> Iterator[tuple[str, str]]:
-    """Yield the settings in the agents' environment variables and arguments, which take precedence."""
+    """Yield the values of the settings `keys` in the CNI agents' arguments and environment variables."""
     for container in containers:
         for key in keys:
             if value := container_setting(container, key, prefix):

@@ -90,7 +90,7 @@ class PolicyPod:
 
     @property
     def gap_parts(self) -> tuple[str, ...]:
-        """The parts of the facts that are incomplete if the pod does not start; empty for all."""
+        """The `Gap.parts` to record if this pod does not start; empty means that all policy probes are affected."""
         return (INGRESS_SCANS,) if self.scan_only else ()
 
     @property
@@ -101,7 +101,7 @@ class PolicyPod:
 
 @dataclass(frozen=True)
 class RegionNeeds:
-    """What the existing pods of a region leave to test pods.
+    """The test pods that a region needs, because its existing pods cannot send or receive some policy probes.
 
     Attributes:
         roles: those that no existing pod represents. For the database, no real pod can send.
@@ -122,14 +122,14 @@ def may_spoof(fleet: Fleet) -> bool:
 
 
 def ports_to_probe(policy: PolicyPlan) -> tuple[int, ...]:
-    """Return the declared ports, their adjacent ports and some well-known ports."""
+    """Return the ports for policy probes, sorted: those of the allowed flows, their neighbours and well-known ones."""
     allowed = {port for flow in policy.allow for port in flow.ports}
     neighbours = {port + step for port in allowed for step in (-1, 1) if 0 < port + step < 1 << 16}
     return tuple(sorted(allowed | neighbours | set(WELL_KNOWN_PORTS)))
 
 
 def unprivileged_ports(policy: PolicyPlan) -> tuple[int, ...]:
-    """Return the ports to probe that need no privilege, and so can be bound in a pod other than a test pod."""
+    """Return the policy probe ports from 1024 up, which can be bound without privilege in any pod."""
     return tuple(port for port in ports_to_probe(policy) if port >= FIRST_UNPRIVILEGED)
 
 
@@ -231,7 +231,7 @@ def pick_nodes(probe_set: ProbeSet, region: str) -> list[str]:
 
 
 def matrix_manifests(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> list[KubeObject]:
-    """Build the test pods of every role, without creating them."""
+    """Return the Pod manifests of the policy test pods for all roles and regions, without creating them."""
     regions = dict.fromkeys(pod.region for pod in probe_set.on_pods())
     needs = RegionNeeds(roles_with_test_pods(policy))
     planned = [test_pod for region in regions for test_pod in plan_test_pods(fleet, probe_set, region, needs)]
@@ -239,7 +239,7 @@ def matrix_manifests(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> l
 
 
 def roles_with_test_pods(policy: PolicyPlan) -> list[str]:
-    """Return the roles that a test pod can have. Probe pods are the clients."""
+    """Return the roles that get test pods: the database, and others that name no namespace, except the client."""
     others = (role.name for role in policy.roles if role.name not in (DATABASE, CLIENT) and not role.namespaces)
     return [DATABASE, *others]
 
@@ -270,7 +270,7 @@ def plan_test_pods(fleet: Fleet, probe_set: ProbeSet, region: str, needs: Region
 
 
 def _with_node_ports(fleet: Fleet, test_pod: PolicyPod, ports: tuple[int, ...]) -> PolicyPod:
-    """Return the test pod with ports to expose, if there are hostNetwork pods, at whose addresses they are probed."""
+    """Return the test pod with `ports` to expose as NodePorts; with none if host-network probes are disabled."""
     return replace(test_pod, exposed_ports=ports if Capability.NODE_PROBES in fleet.effective_capabilities else ())
 
 
@@ -281,7 +281,7 @@ def _exposed_ports(policy: PolicyPlan) -> tuple[int, ...]:
 
 
 def _expose(cluster: Cluster, test_pod: PolicyPod, created: KubeObject) -> tuple[NodePorts, ApiError | None]:
-    """Create the Service of a new pod. Return (NodePorts, Service error)."""
+    """Create a test pod's NodePort Service, if it needs one. Return its (port, NodePort) pairs and any API error."""
     try:
         return (
             open_node_ports(cluster, test_pod.pod, created, test_pod.exposed_ports) if test_pod.exposed_ports else ()
@@ -306,7 +306,7 @@ def _manifest(fleet: Fleet, policy: PolicyPlan, test_pod: PolicyPod, run: str, e
 def listen_in_new_pod(
     cluster: Cluster, pod: ProbePod, *, ports: Sequence[int]
 ) -> tuple[ProbePod, tuple[tuple[str, int], ...]]:
-    """Start the listeners of a new pod and use one of them for its loopback self-check."""
+    """Start listeners in a new test pod. Return the pod, with a TCP port for self-checks, and the bound ports."""
     listeners = start_listeners(cluster, pod, ports)
     return replace(pod, tcp_port=next(port for protocol, port in listeners if protocol == "TCP")), listeners
 

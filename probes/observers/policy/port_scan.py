@@ -57,7 +57,7 @@ class ScanResults:
 
 
 def sweep_ports(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> ScanResults:
-    """Scan all region pairs concurrently, TCP first and then UDP."""
+    """Scan TCP and then UDP ports between one pair of database pods for each ordered pair of regions, concurrently."""
     if budget.width is ScanWidth.NONE:
         return ScanResults(())
     in_full = budget.width is ScanWidth.ALL
@@ -96,7 +96,7 @@ def sweep_ports(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> S
 
 
 def begin_scans(clusters: Clusters, matrix: FlowMatrix, pairs: Iterable[tuple[int, int]]) -> ScanBatch:
-    """Start the batch of scans between (source, target) indexes. They pass if they reach exactly the declared ports."""
+    """Return a batch that splits (source, target) index pairs into scans to run and earlier results to reuse."""
 
     def describe(pair: tuple[int, int]) -> Measurement:
         # Test pods are created anew, so the source need only be of the same kind.
@@ -113,12 +113,12 @@ def begin_scans(clusters: Clusters, matrix: FlowMatrix, pairs: Iterable[tuple[in
 
 
 def kept_scans(batch: ScanBatch) -> list[PortScan]:
-    """Return the earlier port scans that the batch keeps, with the present indexes of their endpoints."""
+    """Return the earlier port scans that need no repetition, with their endpoint indexes updated to current ones."""
     return [replace(sweep, source=a, target=b) for (a, b), sweeps in batch.kept.items() for sweep in sweeps]
 
 
 def is_conclusive(sweep: PortScan, budget: ScanBudget) -> bool:
-    """Return whether a scan decided all the ports that the run may scan."""
+    """Return whether a port scan is final: no failed control, loss or undecided port, and no wider scan to expect."""
     narrowed = sweep.limited_by and not budget.is_known
     return sweep.control is not False and not (sweep.undecided or sweep.lossy or narrowed)
 
@@ -140,7 +140,7 @@ def scan_timeout(ports: int, rate: int) -> timedelta:
 
 
 def resume_scan(result: PortScanResult, scan: Callable[[Sequence[int]], PortScanResult]) -> PortScanResult:
-    """Call `scan` for the ports without a result, and return the combined result. Raises ProbeError."""
+    """Scan the ports that `result` left undecided, up to twice, and return the combined result. Raises ProbeError."""
     for _ in range(MAX_RESUMPTIONS):
         if result["undecided"]:
             result = combine_scans(result, scan(result["undecided"]))
@@ -148,7 +148,7 @@ def resume_scan(result: PortScanResult, scan: Callable[[Sequence[int]], PortScan
 
 
 def combine_scans(earlier: PortScanResult, later: PortScanResult) -> PortScanResult:
-    """Add up two results. The later scan must include the ports that the earlier one left undecided."""
+    """Merge two port scan results. The `later` scan must include the ports that the `earlier` one left undecided."""
     return {
         **later,
         "reached": sorted({*earlier["reached"], *later["reached"]}),
@@ -160,7 +160,7 @@ def combine_scans(earlier: PortScanResult, later: PortScanResult) -> PortScanRes
 
 
 def tcp_sweep(source: int, target: int, sample: Sequence[int], *passes: PortScanResult) -> PortScan:
-    """Convert the agent's results for the same ports to a fact. `sample` is empty if all ports were scanned."""
+    """Merge the passes of a TCP port scan into a `PortScan` fact. `sample` is empty if all ports were scanned."""
     result = reduce(combine_scans, passes)
     return PortScan(
         source=source,
@@ -201,7 +201,7 @@ def _bound_ports(result: tuple[int, ...] | ProbeError) -> tuple[int, ...]:
 def _sweep_pair(
     cluster: Cluster, matrix: FlowMatrix, source: int, target: int, tcp: Sequence[int], udp: Sequence[int], *, rate: int
 ) -> Iterator[PortScan]:
-    """Scan one pair. Raises ProbeError if the agent fails or no declared port, the positive control, responds."""
+    """Yield the TCP and UDP scans from one pod to another. Raises ProbeError, also if no declared port responds."""
     pod, peer = matrix.endpoints[source].pod, matrix.endpoints[target]
     assert pod is not None
     address = str(peer.participant.ip)

@@ -54,7 +54,7 @@ _DNS_PORTS = ((Protocol.UDP, DNS_PORT), (Protocol.TCP, DNS_PORT))
 
 @dataclass(frozen=True)
 class _Need:
-    """One end of a flow of the probes. Without an `essential` one, a healthy mesh would appear broken."""
+    """Probe traffic that policy must allow in one direction. Denying an `essential` one makes the mesh look broken."""
 
     flow: Flow
     direction: Direction
@@ -89,9 +89,9 @@ class Obstacle:
 
 
 class ProbeTraffic:
-    """Evaluates a sample of the probes' IPv4 flows, between pods that need not exist yet. It contacts no cluster.
+    """An offline prediction of whether network policy allows the IPv4 traffic of the run's probe and test pods.
 
-    `overriding` is that of `network_policies`.
+    With `overriding`, the policies of `meshproof rbac` are assumed to be those of `--override-deny`.
     """
 
     def __init__(self, fleet: Fleet, policies: Policies, *, overriding: bool = False) -> None:
@@ -103,12 +103,12 @@ class ProbeTraffic:
         self._as_is = self._sample.evaluator(self._snapshot)
 
     def unread(self, region: str) -> Gap | None:
-        """Return what prevents a prediction for a cluster, if anything does."""
+        """Return the gap if a region's policies, pods or namespaces could not be read; otherwise None."""
         gaps = self._policies.gaps_in("objects", "endpoints", "namespaces")
         return next((gap for gap in gaps if gap.region == region), None)
 
     def obstacles(self, region: str) -> list[Obstacle]:
-        """Return one obstacle for each deciding rule or policy and each remedy; none if the cluster is `unread`."""
+        """Return the policies that deny or may deny probe traffic in a region, with remedies; [] if it is unread."""
         if self.unread(region):
             return []
         denials = []
@@ -129,7 +129,7 @@ class ProbeTraffic:
 
     @cached_property
     def client_obstacles(self) -> dict[str, Obstacle]:
-        """By region, why the database denies the run's clients. Empty unless all do: otherwise a policy is at fault.
+        """By region, the policy that keeps the run's client pods from the database; empty unless all regions do so.
 
         The obstacles are fatal if the role names no namespace, and only that of the probes keeps them out.
         """
@@ -153,7 +153,7 @@ class ProbeTraffic:
         return obstacles
 
     def _admitting_namespace(self, flow: Flow) -> str:
-        """Return a namespace from which the target would accept the same pod, preferably its own; "" if none."""
+        """Return a namespace from which the flow's source pod would be allowed to reach the target; "" if none."""
         names = sorted(name for region, name in self._snapshot.namespaces if region == flow.source.cluster)
         for name in (flow.target.namespace, *names):
             moved = replace(flow.source, namespace=name)
@@ -163,7 +163,7 @@ class ProbeTraffic:
         return ""
 
     def test_pod_differences(self) -> dict[str, str]:
-        """Return, for the regions where it does, how policy treats a database test pod differently from a real one."""
+        """Return, by region, how policy treats a database test pod differently from a real one, if it does."""
         if Capability.POLICY not in self._fleet.capabilities or not self._fleet.plan.protects_database:
             return {}
         participants = tuple(self._sample.policy_participants())
@@ -189,7 +189,7 @@ class ProbeTraffic:
         return self._snapshot.engine
 
     def overridden(self, region: str, manifest: Sequence[KubeObject]) -> dict[str, list[str]]:
-        """Return the paths of the Deny rules over which our policies would take precedence, by that of their policy."""
+        """Return the existing Deny rules that the policies in `manifest` would override, grouped by policy path."""
         own = [_as_fact(region, _in_comparable_kind(policy)) for policy in manifest]
         names = {(policy.namespace, policy.name) for policy in own}
         pods = [
@@ -208,7 +208,7 @@ class ProbeTraffic:
         return dict(grouped(sorted(rules)))
 
     def _consent_action(self, need: _Need) -> str:
-        """Return how to admit a flow that only the order of our policy keeps out; "" for any other."""
+        """Return a remedy that suggests `meshproof rbac --override-deny` if that would allow the flow, or else ""."""
         decision = self._with_overriding_manifest.decide_direction(need.flow, need.direction)
         if decision.unresolved or not decision.allowed:
             return ""
@@ -241,7 +241,7 @@ class ProbeTraffic:
         return self._sample.evaluator(self._snapshot_with(added))
 
     def _snapshot_with(self, own: Iterable[PolicyObject]) -> PolicySnapshot:
-        """Return a snapshot in which `own` replaces the policies of this installation."""
+        """Return a policy snapshot in which `own` replaces the policies that `meshproof rbac` has installed."""
         objects = list(own)
         for policy in self._policies.objects:
             labels = ApiObject(policy.region, json.loads(policy.document)).labels
@@ -269,7 +269,7 @@ def _in_comparable_kind(policy: KubeObject) -> KubeObject:
 
 
 class _Sample:
-    """One endpoint per region for each kind of source and target, named after that kind, and the flows between them."""
+    """A model of the probes' traffic: per region, one example of each kind of pod or node, and their flows."""
 
     def __init__(self, fleet: Fleet, policies: Policies, snapshot: PolicySnapshot) -> None:
         plan = fleet.plan
@@ -298,11 +298,11 @@ class _Sample:
         self._endpoints += (*self._nodes, *self._database.values(), *self._dns.values())
 
     def evaluator(self, snapshot: PolicySnapshot) -> Evaluator:
-        """Return an evaluator of the snapshot's policies that knows only these endpoints."""
+        """Return an evaluator of the snapshot's policies that knows only this sample's endpoints."""
         return Evaluator(self.restrict(snapshot))
 
     def restrict(self, snapshot: PolicySnapshot) -> PolicySnapshot:
-        """Return the snapshot with only these endpoints, and with the probe namespace."""
+        """Return the snapshot with its endpoints replaced by this sample's, and the probe namespace added."""
         name = self._fleet.probe_namespace
         labels = temporary_namespace(self._fleet)["metadata"]["labels"] | {"kubernetes.io/metadata.name": name}
         namespaces = {(region, name): labels for region in self._probes} | dict(snapshot.namespaces)
@@ -318,7 +318,7 @@ class _Sample:
             yield self._pod(f"{role.name} test pods", region, namespace, {**labels, **role.labels})
 
     def needs(self, region: str, current: Evaluator) -> Iterator[_Need]:
-        """Yield what a region's policies must allow. `current` tells whether its DNS serves the database."""
+        """Yield the probe flows that a region's policies must allow. `current` evaluates the existing policies."""
         plan = self._fleet.plan
         probe = self._probes[region]
         ports = [(Protocol.TCP, deploy.TCP_PORT), (Protocol.TCP, deploy.SINK_PORT), (Protocol.UDP, deploy.UDP_PORT)]
@@ -431,7 +431,7 @@ def _describe(needs: Sequence[_Need]) -> str:
 
 
 def _owner_action(need: _Need, decision: DirectionDecision) -> str:
-    """Say what lets a flow pass that our own policies cannot admit."""
+    """Return advice on how a policy's owner can allow a probe flow that `meshproof rbac` cannot allow."""
     own = need.pod if OWNED in need.pod.labels else need.peer
     pods = f"the pods with the label {OWNED}=true in namespace {own.namespace}"
     match decision.decider.split("/"):

@@ -56,7 +56,7 @@ class _Case:
 
 
 def new_pod_flows(matrix: FlowMatrix) -> list[FlowSpec]:
-    """Return the flows to the pods that will be relabelled, to probe while they have their first labels."""
+    """Return the allowed and denied flows to probe to new database test pods, before their labels are changed."""
     return [flow for case in _cases(matrix) for flow in case.flows(ProbeMode.NEW_POD)]
 
 
@@ -84,7 +84,7 @@ def probe_relabelling(clusters: Clusters, matrix: FlowMatrix, earlier: Sequence[
 
 
 def _cases(matrix: FlowMatrix) -> list[_Case]:
-    """Return the flows to each relabelled pod: from a pod without a role, and from a preferably remote member."""
+    """Return a test case for each pod to relabel: flows from a pod without a role, and from a database pod."""
     targets = [pod for pod in matrix.peers if pod.endpoint.relabelled]
     senders = [pod for pod in matrix.senders(DATABASE) if pod not in targets]
     cases = []
@@ -109,7 +109,7 @@ def _tcp_flows(matrix: FlowMatrix, sources: Iterable[Peer], target: Peer, ports:
 
 
 def _probe_relabelled(clusters: Clusters, matrix: FlowMatrix, case: _Case) -> tuple[FlowTrial, ...]:
-    """Probe a pod without its labels, and after they have returned. Raises ProbeError."""
+    """Remove a test pod's database labels, probe it, restore them and probe it again. Raises ProbeError."""
     if not case.denied or not case.allowed:
         raise ProbeError("no source to probe from: a pod without a role and a database pod are needed")
     if any(is_on_dead_path(clusters, matrix.endpoints, flow) for flow in (*case.denied, *case.allowed)):
@@ -145,7 +145,7 @@ def _probe_relabelled(clusters: Clusters, matrix: FlowMatrix, case: _Case) -> tu
 def _probe_without_labels(
     clusters: Clusters, matrix: FlowMatrix, flows: Sequence[FlowSpec], *, declared: FlowSpec
 ) -> tuple[FlowTrial, ...]:
-    """Probe `flows`, and wait until the source of `declared` treats its target like a pod without a role.
+    """Repeat `flows` until the source of `declared` treats the unlabelled target like a pod without a role.
 
     Only that shows that the source's cluster has seen the change: the other flows are decided on the target's node.
     """
@@ -172,7 +172,7 @@ def _set_labels(cluster: Cluster, pod: ProbePod, labels: Mapping[str, str | None
 
 
 def _without_labels(matrix: FlowMatrix, denied: FlowSpec) -> FlowSpec:
-    """Return the flow as one that must pass. Its control is the same flow to the pod without a role on that node."""
+    """Return a denied flow as one that must pass, for when its target has lost the database labels."""
     source = matrix.peers[denied.source]
     neighbours = _no_role_neighbours(matrix, matrix.peers[denied.target])
     controls = tuple(source.flow_to(pod, denied.kind, denied.port) for pod in neighbours if pod != source)
@@ -182,7 +182,7 @@ def _without_labels(matrix: FlowMatrix, denied: FlowSpec) -> FlowSpec:
 def _await(
     clusters: Clusters, matrix: FlowMatrix, flows: Sequence[FlowSpec], *, passes: bool, timeout: timedelta
 ) -> None:
-    """Wait for the expected result. A timeout is not an error: the subsequent probes record the state."""
+    """Poll until all flows pass or, if not `passes`, until all fail. Reaching the timeout is not an error."""
     poll(
         lambda: quick_probe(clusters, matrix.endpoints, flows).trials,
         until=lambda trials: all((trial.outcome is ProbeOutcome.OPEN) is passes for trial in trials),

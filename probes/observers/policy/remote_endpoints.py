@@ -24,7 +24,7 @@ from meshproof.probes.runtime.cni_api import AgentPod, calico_group, calico_obje
 
 
 def read_federation(cluster: Cluster, plan: Plan, *, sync_status: bool = True) -> Iterator[RemoteEndpoints]:
-    """Yield each RemoteClusterConfiguration; if `sync_status`, with that from Typha's log. Raises ProbeError."""
+    """Yield each Calico RemoteClusterConfiguration, with Typha's sync state if `sync_status`. Raises ProbeError."""
     names = [item["metadata"]["name"] for item in remote_configurations(cluster, calico_group(cluster))]
     statuses = read_typha_connections(cluster) if names and sync_status else {}
     for name in names:

@@ -33,7 +33,7 @@ CONTROL_PORT = deploy.TCP_PORT
 
 
 def observe_removal(clusters: Clusters, probe_set: ProbeSet, partitions: Partitions) -> PolicyRemoval:
-    """Probe between each selected pod and a peer in every region, in both directions.
+    """Probe test pods before, during and after a temporary NetworkPolicy that isolates one of them per region.
 
     Args:
         clusters: the clusters.
@@ -74,7 +74,7 @@ def observe_removal(clusters: Clusters, probe_set: ProbeSet, partitions: Partiti
 
 @contextmanager
 def isolated(clusters: Clusters, pods: Sequence[ProbePod]) -> Iterator[None]:
-    """Apply a NetworkPolicy to each pod within the context. It is garbage-collected with the pod. Raises ApiError."""
+    """Isolate each pod, except for one TCP control port, with a NetworkPolicy until exit. Raises ApiError."""
     with ExitStack() as stack:
         for pod in pods:
             cluster = clusters.cluster(pod.region)
@@ -87,7 +87,7 @@ def isolated(clusters: Clusters, pods: Sequence[ProbePod]) -> Iterator[None]:
 
 
 def is_temporary(policy: KubeObject) -> bool:
-    """Return whether `isolated` created the policy. The label alone must not hide a policy from the checks."""
+    """Return whether a NetworkPolicy is a temporary one that isolates a test pod, by both its label and its spec."""
     metadata = policy["metadata"]
     return OWNED in (metadata.get("labels") or {}) and policy.get("spec") == _spec(metadata["name"])
 
@@ -105,7 +105,7 @@ def _spec(pod: str) -> KubeObject:
 def _flows(
     endpoints: Sequence[FlowEndpoint], selected: Sequence[int], ports: Sequence[int], partitions: Partitions
 ) -> Iterator[FlowSpec]:
-    """Yield flows with exactly one selected end, so that ingress and egress are tested separately."""
+    """Yield flows with exactly one end among the `selected` (isolated) pods, to test ingress and egress separately."""
     for (source, sender), (target, receiver) in product(enumerate(endpoints), repeat=2):
         partitioned = partitions.between(sender.participant.region, receiver.participant.region)
         if (source in selected) != (target in selected) and not partitioned:
@@ -122,7 +122,7 @@ def _probe_after_convergence(
     *,
     must_pass: bool,
 ) -> TrialBatch:
-    """Probe the flows when the watched ones show the change, or when the convergence budget has run out."""
+    """Wait up to the convergence budget for `watched` to pass (or fail, unless `must_pass`), then probe `flows`."""
     poll(
         lambda: quick_probe(clusters, endpoints, watched).trials,
         until=lambda trials: all((trial.outcome is ProbeOutcome.OPEN) is must_pass for trial in trials),

@@ -25,7 +25,7 @@ SYN_SENT_TIMEOUT_S = 120
 
 @dataclass
 class ScanBudget:
-    """The room for the scans of one observation. Thread-safe.
+    """The free conntrack capacity, which decides whether a port scan may cover all ports or a sample. Thread-safe.
 
     Attributes:
         conntrack: the tables before the first scan.
@@ -47,15 +47,15 @@ class ScanBudget:
 
     @property
     def is_known(self) -> bool:
-        """Whether the budget is final. After a failed request or a degradation, a repetition may allow more."""
+        """Whether this budget is final: no request for it failed, and the database is not degraded."""
         return not (self.gaps or self.conntrack.gaps or self.degraded)
 
     def local_objection(self, node: NodeKey, *, rate: int) -> str:
-        """Return why a full scan within a node, at `rate` ports per second, must be sampled, or "". Reserve nothing."""
+        """Return why a same-node scan at `rate` ports/s may not cover all ports, or "". Nothing is reserved."""
         return self._objection(node, node, rate)
 
     def reserve(self, source: Participant, target: Participant, *, rate: int) -> str:
-        """Reserve room for a full scan at `rate` ports per second. Return "", or why the ports must be sampled."""
+        """Reserve conntrack entries for a scan of all ports at `rate` ports/s. Return "", or why it is refused."""
         ends = (source.region, source.node), (target.region, target.node)
         with self._lock:
             if not (objection := self._objection(*ends, rate)):
@@ -97,7 +97,7 @@ class ScanBudget:
         return not has_gap and any(table.data_plane is self._plane(node) for table in self._tables(node))
 
     def _entries(self, source: NodeKey, target: NodeKey, rate: int) -> Counter[ConntrackTable]:
-        """Return the most that a full scan adds. Cilium tracks each end separately, even on one node."""
+        """Return the most entries that a scan of all ports adds to each conntrack table of the two nodes."""
         entries = Counter[ConntrackTable]()
         if not self._is_untracked(source, target):
             for table in (*self._tables(source), *self._tables(target)):
@@ -109,7 +109,7 @@ class ScanBudget:
 
 
 def read_scan_budget(clusters: Clusters, probe_set: ProbeSet, policies: Policies) -> ScanBudget:
-    """Read what the run's `--port-scan` depends on. What cannot be read is unknown, and leads to a sample."""
+    """Read the data planes and conntrack usage that decide whether port scans may cover all ports or only a sample."""
     width = ScanWidth(clusters.port_scan_width)
     if width in (ScanWidth.NONE, ScanWidth.SAMPLE):
         return ScanBudget(width)

@@ -37,7 +37,7 @@ _NO_VANTAGE_POINT = "no pair of probe endpoints matches the flow"
 def probe_witnesses(
     clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, policies: Policies
 ) -> tuple[WitnessProbe, ...]:
-    """Return one result per excess in each cluster that was read completely."""
+    """Probe each undeclared flow that the policies appear to allow, and return whether it really passes."""
     snapshot, undeclared = evaluate_undeclared_flows(
         policies, clusters.fleet.plan, probe_addresses(matrix.participants())
     )
@@ -113,7 +113,7 @@ class _VantagePoints:
 def _new_pods(
     clusters: Clusters, probe_set: ProbeSet, snapshot: PolicySnapshot, excesses: Sequence[ExcessFlows]
 ) -> list[PolicyPod]:
-    """Define test pods with the peer labels that the excesses require."""
+    """Define test pods with the labels that are needed to probe the allowed but undeclared flows in `excesses`."""
     plan = clusters.fleet.plan
     assert plan.policy is not None
     namespace = plan.policy.namespace or clusters.fleet.probe_namespace

@@ -177,7 +177,7 @@ def confirm_delays(
     exchanges: list[PayloadExchange],
     time_again: Callable[[Collection[PayloadExchange]], Mapping[PayloadExchange, tuple[int, ...]]],
 ) -> list[PayloadExchange]:
-    """Return the exchanges, with the RTTs in microseconds that `time_again` measures for each delayed one."""
+    """Measure the exchanges with an RTT over their limit again, and return all with `later_rtts_us` set on those."""
     tried: set[PayloadExchange] = set()
     while True:  # lower RTTs lower the limit of their peers, so that further exchanges can exceed it
         delayed = delayed_exchanges(budgets, exchange_rtt_limits(budgets, exchanges))
@@ -195,7 +195,7 @@ def confirm_delays(
 def _time_handshakes(
     clusters: Clusters, prober: PairProber, members: Sequence[MemberPod], exchanges: Collection[PayloadExchange]
 ) -> dict[PayloadExchange, tuple[int, ...]]:
-    """Return the RTTs of new connections to the same ports. If an agent fails, the check reports what is missing."""
+    """Return, by exchange, the RTTs in microseconds of new TCP handshakes with its port. Failed agents are omitted."""
     addresses = {(pod.region, pod.name): str(pod.address) for pod in members}
     by_node = grouped((exchange.pair.source, exchange) for exchange in exchanges)
 
@@ -237,7 +237,7 @@ def _service_paths(clusters: Clusters, prober: PairProber, members: Sequence[Mem
 def _exchange_and_dial(
     cluster: Cluster, source: ProbePod, database: DatabasePlan, targets: Sequence[tuple[MemberPod, int]]
 ) -> list[PayloadExchange]:
-    """Exchange payloads, then dial the ports that are not known to fail already. Raises ProbeError."""
+    """Exchange large payloads with each database port, then time a dial to those that answer. Raises ProbeError."""
     exchanges = list(exchange_payloads(cluster, source, database, targets))
     requests: dict[int, DialTarget] = {}
     for index, (pod, port) in enumerate(targets):
@@ -272,7 +272,7 @@ def exchange_payloads(
 
 
 def payload_request(database: DatabasePlan, port: int) -> PayloadOptions:
-    """Return the keys of the agent's `exchange_payload` that draw a large response from a port, without a login."""
+    """Return the options for a request that gets a large response from a database port without logging in."""
     tls: PayloadOptions = {"tls": True, "size": REQUEST_BYTES}
     if database.engine == COCKROACHDB:  # the response is the certificate chain
         return {**tls, "preamble": SSL_REQUEST.hex()} if port == database.sql_port else tls
@@ -349,7 +349,7 @@ def _members(clusters: Clusters, prober: PairProber) -> list[MemberPod]:
 
 
 def _assign(nodes: list[Node], members: list[MemberPod], count: int) -> dict[Node, list[MemberPod]]:
-    """Give each node its own pods, and `count` of every region or as many as its region needs to cover them all."""
+    """Assign each node the database pods to probe: its own, and about `count` per region, so that all are covered."""
     assigned: dict[Node, list[MemberPod]] = {node: [] for node in nodes}
     for source in dict.fromkeys(region for region, _ in nodes):
         sources = [node for node in nodes if node[0] == source]

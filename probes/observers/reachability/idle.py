@@ -34,7 +34,7 @@ AGENT_TIMEOUT = timedelta(seconds=20)
 
 
 def open_idle_connections(clusters: Clusters, probe_set: ProbeSet) -> float:
-    """Start the idle connections and the heartbeat, unless that is done. Return the age of the newest, in seconds.
+    """Open idle TCP connections and heartbeats between nodes, if not yet open. Return the newest's age in seconds.
 
     Nodes are connected as well as pods, because a middlebox does not see the connections inside a tunnel. Errors are
     left to `observe_idle`.
@@ -46,7 +46,7 @@ def open_idle_connections(clusters: Clusters, probe_set: ProbeSet) -> float:
 
 @observer("idle", phase=Phase.LAST, after=["performance"], depends_on=Dependency.NETWORK)
 def observe_idle(clusters: Clusters, probe_set: ProbeSet) -> IdleConnections:
-    """Wait until the connections have been idle for the plan's `soak`, then send data on them."""
+    """Wait until the held TCP connections have been idle for the plan's `soak`, and test whether they survived."""
     if soak := clusters.fleet.plan.soak:
         time.sleep(max(0.0, soak.total_seconds() - open_idle_connections(clusters, probe_set)))
     prober = PairProber(clusters, probe_set)
@@ -71,7 +71,7 @@ def _hold_and_beat(prober: PairProber, *, check: bool) -> list[list[tuple[list[N
 
 
 def _beat(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Results]]:
-    """Start or end the heartbeat between each of the first nodes and one node of every other region."""
+    """Start heartbeats between a sample of nodes in different regions or, with `check`, read their results."""
     regions = [list(nodes) for _, nodes in groupby(sorted(prober.nodes()), key=itemgetter(0))]
     count = max(1, MAX_HEARTBEATS // max(1, len(regions) * (len(regions) - 1)))
     planned = plan_pairs((node for nodes in regions for node in nodes[:count]), peers=1)

@@ -47,7 +47,7 @@ UDP_WINDOW = 18
     depends_on=Dependency.NETWORK,
 )
 def observe_loss(clusters: Clusters, probe_set: ProbeSet) -> PacketLoss:
-    """Sample every planned pair, then take a larger sample where anything was lost. Both samples count."""
+    """Measure TCP and UDP loss between pairs of nodes, and take a second, larger sample where anything was lost."""
     prober = PairProber(clusters, probe_set)
     pairs = prober.plan("loss", _cost(FLOWS, SEGMENTS, DATAGRAMS))
     # Without any loss, 4.6 / budget packets bound the rate by the budget with 99% confidence.
@@ -65,7 +65,7 @@ def observe_loss(clusters: Clusters, probe_set: ProbeSet) -> PacketLoss:
 
 
 def limit_per_node(pairs: Iterable[NodePair]) -> Iterator[NodePair]:
-    """Yield the pairs until one of their nodes is in `MAX_REPEATS_PER_NODE` of them."""
+    """Yield the node pairs, skipping those with a node that has already been in `MAX_REPEATS_PER_NODE` of them."""
     counts = Counter[NodeKey]()
     for pair in pairs:
         if max(counts[pair.source], counts[pair.target]) < MAX_REPEATS_PER_NODE:

@@ -127,7 +127,7 @@ def _conclusive_pairs(
 def choose_targets(
     pods: Sequence[ProbePod], limit: int, seed: str, sample: NodeSample | None = None
 ) -> tuple[dict[int, tuple[int, ...]], Sampling | None]:
-    """Return the target indexes for each index of `pods`, and the sampling, if any.
+    """Choose the pods that each pod probes. Return {pod index: target indexes}, and the sampling (None if all).
 
     `limit` and `seed` are those of `choose_pairs`. Host network pods probe only each other and are sampled only
     with `sample`.
@@ -185,7 +185,7 @@ def read_health(endpoint: int, run: AgentRun | ProbeError) -> AgentHealth:
 def read_batch(
     source: int, targets: Sequence[int], ports: Sequence[int], protocol: ProbeProtocol, batch: BatchResult
 ) -> list[Probe]:
-    """Convert the agent's columnar batch result to probes."""
+    """Convert the agent's results for one source and protocol to one `Probe` fact per target."""
     names: tuple[ColumnName, ...] = ("outcome", "peer", "ttl", "detail")
     rows = zip(targets, ports, batch["rtt_us"], *(column(batch, name) for name in names), strict=True)
     return [

@@ -50,7 +50,7 @@ class PairProber:
         self._spent = Counter[str]()
 
     def nodes(self, *, on_host: bool = False) -> list[tuple[str, str]]:
-        """Return the nodes that have a probe pod of that kind."""
+        """Return the (region, node) of each node with a probe pod: in the host network if `on_host`, else not."""
         return [node for node, host in self._pods if host == on_host]
 
     def pod(self, node: tuple[str, str], *, on_host: bool = False) -> ProbePod:
@@ -62,7 +62,7 @@ class PairProber:
         return not pair.on_host and (pair.source, pair.target) in self._clusters.dead_paths
 
     def describe(self, what: Hashable, pair: NodePair) -> Measurement:
-        """Return the measurement of something between the probe pods of a pair."""
+        """Return the key under which the result of measuring `what` between a pair's probe pods is cached."""
         source, target = (self.pod(node, on_host=pair.on_host) for node in (pair.source, pair.target))
         return Measurement.between(source, target, what)
 
@@ -72,18 +72,18 @@ class PairProber:
         return int(max(0, share - self._spent[purpose]) / cost)
 
     def spend(self, purpose: str, size: int) -> None:
-        """Take some bytes from a share, for a measurement that has none of its own."""
+        """Deduct `size` bytes from the share of the traffic limit that belongs to `purpose`."""
         self._spent[purpose] += size
 
     def plan(self, purpose: str, cost: float) -> list[NodePair]:
-        """Return as many pairs as the traffic limit allows. If they cannot cover every node, record a gap instead."""
+        """Return as many node pairs, at `cost` bytes each, as the traffic limit allows; [] and a gap if too few."""
         pairs = affordable_pairs(self.nodes(), self.affordable(purpose, cost))
         if not pairs and len({region for region, _ in self.nodes()}) > 1:
             self.gaps.append(Gap("", purpose, "traffic_limit is too low to cover every node", (purpose,)))
         return pairs
 
     def between_hosts(self, pairs: Iterable[NodePair]) -> list[NodePair]:
-        """Return the same pairs in the host network, as far as both nodes have a probe pod there."""
+        """Return host-network copies of the node pairs whose two nodes both have a host-network probe pod."""
         hosts = set(self.nodes(on_host=True))
         return [replace(pair, on_host=True) for pair in pairs if {pair.source, pair.target} <= hosts]
 
@@ -97,7 +97,7 @@ class PairProber:
         size: float,
         limit: TrafficLimit | None = None,
     ) -> list[tuple[list[NodePair], Results]]:
-        """Send each source one request for its pairs, and return (pairs, results) for those that succeeded.
+        """Run `operations` in each source's probe pod. Return (its pairs, results) per source; failures become gaps.
 
         Each pair sends up to `size` bytes, for which its source waits at the `limit`, by default that of probes.
         """
@@ -118,7 +118,7 @@ class PairProber:
         return done
 
     def failed(self, purpose: str, pair: NodePair, results: Results) -> bool:
-        """Return whether one of the operations failed, and record that as a gap."""
+        """Return whether any agent operation in `results` has an error, and record the first one as a gap."""
         errors = [result["error"] for result in results if "error" in result]
         self.gaps += (
             Gap(pair.source[0], f"{purpose} from node {pair.source[1]}", error, (purpose,), node=pair.source[1])

@@ -35,7 +35,7 @@ def _rules(scope: RbacScope) -> list[RbacRule]:
 
 @observer("paths", rbac=_rules)
 def observe_paths(clusters: Clusters, probe_set: ProbeSet) -> Paths:
-    """Probe the existing Services and the egress target, then a new Service from every node."""
+    """Probe the DNS ClusterIPs, the egress target and a newly created Service from the probe pods."""
     paths = _probe_existing(clusters, probe_set)
     follow = partial(follow_cluster_ip, plan=clusters.fleet.plan, probe_set=probe_set)
     propagation, gaps = follow_in_regions(clusters, follow)
@@ -107,7 +107,7 @@ def build_operation(plan: Plan, names: Mapping[str, str] | None) -> Operation[Pr
 def read_services(
     plan: Plan, endpoints: Mapping[str, IPv4Address], pod: ProbePod, batch: BatchResult
 ) -> list[ServiceProbe]:
-    """Convert a batch of DNS results, one per planned region."""
+    """Convert a pod's DNS queries to each region's DNS ClusterIP into one `ServiceProbe` per region."""
     names: tuple[ColumnName, ...] = ("outcome", "answer", "detail", "other_sender")
     rows = zip(plan.regions, *(column(batch, name) for name in names), strict=True)
     return [
@@ -126,7 +126,7 @@ def read_services(
 
 
 def responding_region(plan: Plan, endpoints: Mapping[str, IPv4Address], response: str) -> str:
-    """Identify the responding region by a DNS pod IP or a unique service CIDR; return "" if that is not possible."""
+    """Return the region that gave a DNS `response`, judged by a DNS pod IP or Service IP in it; "" if unknown."""
     regions = {address: region for region, address in endpoints.items()}
     for word in response.split()[1:]:
         address = parse_ipv4(word)

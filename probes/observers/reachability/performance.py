@@ -87,7 +87,7 @@ Rtts = Mapping[NodePair, Sequence[int]]
     depends_on=Dependency.DATABASE,  # transfers that were withheld during its restart must be repeated
 )
 def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerformance:
-    """Measure node pairs that cover every node, and compare a few of each region pair with the host network.
+    """Measure latency and throughput between the pods of node pairs and, for a few pairs, between the nodes.
 
     Latency is never measured during a transfer. Transfers go only to reachable targets, and from no more sources at
     once than the links carry without slowing them down.
@@ -126,9 +126,9 @@ def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerforma
 def _measure_throughput(
     transfers: "Transfers", compared: list[NodePair], budgets: Budgets, condition: DatabaseCondition
 ) -> tuple[list[ThroughputSample], dict[NodePair, ThroughputSample]]:
-    """Return the samples of every node, and those that compare pods with their nodes.
+    """Return short throughput samples that cover every node, and samples by pair that compare pods with nodes.
 
-    The former are short. They are also taken if the database is degraded for no known reason, such as a slow path.
+    A degraded database rules out the comparison and, if the cause of that is known, also the short samples.
     """
     samples = [] if condition.explained else _measure_nodes(transfers, budgets)  # first: it finds the pods' MSS
     if not condition.degraded:
@@ -141,7 +141,7 @@ def _measure_throughput(
 def suspected_delays(
     budgets: Budgets, rtts: Sequence[RttSample], compared: Iterable[Sequence[NodePair]]
 ) -> set[NodePair]:
-    """Return the pairs of pods with an RTT over a limit, and the `compared` groups that are slower than their nodes."""
+    """Return the node pairs whose pod RTT is over its limit, or whose `compared` group has too much RTT overhead."""
     suspects = set(delayed_pairs(budgets, [sample for sample in rtts if not sample.pair.on_host]))
     by_pair = {sample.pair: sample.microseconds for sample in rtts}
     for pairs in compared:
@@ -152,7 +152,7 @@ def suspected_delays(
 
 
 def _measure_again(prober: PairProber, rtts: Sequence[RttSample], suspects: set[NodePair]) -> Rtts:
-    """Measure the suspects and other pairs between their regions, since limits follow from peers and nodes."""
+    """Measure the RTTs of the suspect pairs again, and those of the peers and nodes that determine their limits."""
     if not suspects:
         return {}
     time.sleep(QUEUE_DRAIN_S)
@@ -161,7 +161,7 @@ def _measure_again(prober: PairProber, rtts: Sequence[RttSample], suspects: set[
 
 
 def with_peers(suspects: set[NodePair], pairs: Sequence[NodePair]) -> list[NodePair]:
-    """Select the suspects among the pairs and, between their regions, those of nodes and `MAX_REPEATED_PEERS` more."""
+    """Return the pairs to measure again: the suspects and, between the same regions, host pairs and some others."""
     regions = {pair.regions for pair in suspects}
     related = [pair for pair in pairs if pair.regions in regions]
     others = grouped((pair.regions, pair) for pair in related if not pair.on_host and pair not in suspects)
@@ -170,7 +170,7 @@ def with_peers(suspects: set[NodePair], pairs: Sequence[NodePair]) -> list[NodeP
 
 
 def combine_rounds(first: Iterable[RttSample], second: Rtts, suspects: set[NodePair]) -> list[RttSample]:
-    """Return one sample for each pair, such that only a delay of both rounds remains.
+    """Merge two rounds of RTT samples into one per pair: the second for a suspect, and otherwise the faster one.
 
     A suspect gets its second sample, even an empty one: the better of the two would hide jitter.
     """
@@ -184,7 +184,7 @@ def combine_rounds(first: Iterable[RttSample], second: Rtts, suspects: set[NodeP
 
 
 def _compared_pairs(planned: Iterable[NodePair]) -> dict[tuple[str, str], list[NodePair]]:
-    """Select the last node pairs of each ordered region pair. The last nodes are usually not route reflectors."""
+    """Choose, by ordered pair of regions, up to `MAX_HOST_PAIRS` node pairs to compare with the host network."""
     groups: defaultdict[tuple[str, str], list[NodePair]] = defaultdict(list)
     for pair in sorted(planned, key=lambda pair: (pair.regions, pair.source, pair.target)):
         groups[pair.regions].append(pair)
@@ -197,7 +197,7 @@ def summarize(
     throughputs: Mapping[NodePair, ThroughputSample],
     errors: Mapping[NodePair, str],
 ) -> RegionPairPerformance:
-    """Summarize node pairs of the same regions. The last has the transfers, and the `errors` of its probes."""
+    """Summarize pod and node RTT and throughput for one pair of regions. Throughput is that of the last of `pairs`."""
     pod_rtts = [rtt / 1e6 for pair in pairs for rtt in rtts.get(pair, ())]
     node_rtts = [rtt / 1e6 for pair in pairs for rtt in rtts.get(_on_hosts(pair), ())]
     pods, nodes = throughputs.get(pairs[-1]), throughputs.get(_on_hosts(pairs[-1]))
@@ -252,7 +252,7 @@ def _round_trips(prober: PairProber, planned: list[NodePair], kind: str) -> list
 
 
 class SourceGroups:
-    """Divides node pairs into groups that have some sources of every region, each with all its pairs."""
+    """A queue of node pairs that hands them out in groups of adjustable size, a few source nodes per region each."""
 
     def __init__(self, pairs: Iterable[NodePair]) -> None:
         by_source = grouped((pair.source, pair) for pair in pairs)
@@ -265,7 +265,7 @@ class SourceGroups:
         self._factor, self._max_factor = 1, MAX_ACTIVE_AGENTS // max(self._first_sizes.values(), default=1)
 
     def take(self) -> list[NodePair]:
-        """Return the next group; nothing after the last."""
+        """Remove and return the node pairs of the next group of source nodes; [] if none is left."""
         sizes = {region: size * self._factor for region, size in self._first_sizes.items()}
         self._before = self._waiting
         self._waiting = {region: self._before[region][size:] for region, size in sizes.items()}
@@ -286,12 +286,12 @@ class SourceGroups:
         self._factor = self._max_factor = max(1, self._factor // 2)
 
     def put_back(self) -> None:
-        """Let the sources of the last group wait again."""
+        """Return the node pairs of the last group to the queue, so that `take` hands them out again."""
         self._waiting = self._before
 
 
 def links_have_room(samples: Iterable[ThroughputSample], rtts: Mapping[NodePair, int | None], floor: float) -> bool:
-    """Return whether concurrent transfers have exceeded `floor` bytes per second by `FIRST_MARGIN`.
+    """Return whether concurrent transfers reached `FIRST_MARGIN` times `floor` bytes/s, so more can run at once.
 
     The slowest pair of regions decides, by its lower quartile, so one slow node does not. Slow start is taken out at
     the RTT without transfers, `rtts` in microseconds, because a full queue also lengthens the RTT that a transfer sees.
@@ -306,7 +306,7 @@ def links_have_room(samples: Iterable[ThroughputSample], rtts: Mapping[NodePair,
 
 @dataclass
 class Transfers:
-    """Runs transfers. Keeps the bytes `sent` and, by pair, the last error and the bytes `compared` and `changed`.
+    """A runner of TCP throughput tests between node pairs, which counts the bytes sent and corrupted, and errors.
 
     `floor` is the budget of a connection, in bytes per second.
     `rtts` has the lowest RTT in microseconds, which extends the time limit by slow start; None skips a pair. Nodes
@@ -323,7 +323,7 @@ class Transfers:
     changed: Counter[NodePair] = field(default_factory=Counter)
 
     def connects(self, pair: NodePair) -> bool:
-        """Return False if no handshake of the pair has succeeded."""
+        """Return whether a node pair is worth a transfer: False only if all its TCP handshakes have failed."""
         return bool(self.rtts.get(pair, 1))
 
     def run(
@@ -352,7 +352,7 @@ class Transfers:
         return samples
 
     def _pay_for(self, count: int, size: int) -> bool:
-        """Take further transfers from the traffic limit, or return False if they do not fit."""
+        """Deduct `count` transfers of `size` bytes from the traffic limit, and return whether they fit."""
         if self.prober.affordable("throughput", size * OVERHEAD) < count:
             return False
         self.prober.spend("throughput", round(count * size * OVERHEAD))
@@ -398,7 +398,7 @@ class Transfers:
 
 
 def read_transfer(pair: NodePair, rounds: Sequence[TransferRound]) -> ThroughputSample:
-    """Combine the rounds of a `transfer` operation."""
+    """Combine the rounds of a node pair's TCP transfer into one throughput sample with the best rates."""
     rate, steady, ceiling, arrived = (
         max(result[key] for result in rounds) for key in ("rate", "steady", "ceiling", "bytes")
     )
@@ -419,7 +419,7 @@ def read_transfer(pair: NodePair, rounds: Sequence[TransferRound]) -> Throughput
 
 
 def _compare_with_nodes(transfers: Transfers, pairs: list[NodePair], ratio: float) -> dict[NodePair, ThroughputSample]:
-    """Transfer between the pods and between their nodes, with more data on long paths or if the pods may be slower."""
+    """Measure each pair's throughput between pods and between nodes, with more data if pods may be below `ratio`."""
     prober = transfers.prober
     size = min(TRANSFER_BYTES, prober.affordable("throughput ratio", max(1, len(pairs)) * 2 * MAX_ROUNDS * OVERHEAD))
 
@@ -454,7 +454,7 @@ def _well_above_limit(budgets: Budgets, first: Mapping[NodePair, ThroughputSampl
 def _first_transfers(
     transfers: Transfers, budgets: Budgets, planned: Sequence[NodePair]
 ) -> dict[NodePair, ThroughputSample]:
-    """Send a small transfer for each pair, and another for a few slow ones.
+    """Measure each pair's throughput with a small transfer, and retry the slow ones if they are few.
 
     Among hundreds, some meet a busy node. Without a second try, all their peers would need the larger size.
     """
@@ -474,7 +474,7 @@ def _first_transfers(
 def undecided_pairs(
     budgets: Budgets, planned: Sequence[NodePair], first: Mapping[NodePair, ThroughputSample]
 ) -> list[NodePair]:
-    """Return the pairs whose first transfer, or that of a peer, failed or is not well above its limit."""
+    """Return the node pairs that need a larger transfer: all between two regions where one was not clearly fast."""
     fast = _well_above_limit(budgets, first)
     undecided = {pair.regions for pair in planned if pair not in fast}
     return [pair for pair in planned if pair.regions in undecided]
@@ -483,13 +483,13 @@ def undecided_pairs(
 def below_raised_limit(
     samples: Iterable[ThroughputSample], goals: Mapping[NodePair, float], limits: Mapping[NodePair, float]
 ) -> list[NodePair]:
-    """Return the pairs that met their last goal, if any, but miss their limit, slowest first. All are bytes/s."""
+    """Return the pairs to measure again, slowest first: those below their limit but not their last goal (bytes/s)."""
     slow = (sample for sample in samples if goals.get(sample.pair, 0) <= sample.steady < limits[sample.pair])
     return [sample.pair for sample in sorted(slow, key=lambda sample: sample.rate)]
 
 
 def _measure_nodes(transfers: Transfers, budgets: Budgets) -> list[ThroughputSample]:
-    """Transfer once for each planned pair, and again where that was too slow or failed."""
+    """Measure pod throughput for node pairs that cover every node, repeating slow and failed transfers."""
     prober, cost = transfers.prober, NODE_TRANSFER_BYTES * OVERHEAD
 
     def run(goals: dict[NodePair, float]) -> dict[NodePair, ThroughputSample]:

@@ -61,7 +61,7 @@ def _read_node(
 
 
 def parse_route_rows(region: str, node: str, rows: str) -> Iterable[FibRoute]:
-    """Parse the lines of `meshproof.probes.agent.routes.route_rows`."""
+    """Parse a node's kernel routes from the text that the probe agent's `route_rows` prints."""
     for prefix, routes in map(json.loads, rows.split()):
         for kind, protocol, metric, hops in routes:
             gateways, devices, kinds, onlink, endpoints = zip(*hops, strict=True) if hops else [()] * 5

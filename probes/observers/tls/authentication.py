@@ -101,7 +101,7 @@ def observe_authentication(
     trusted: Sequence[x509.Certificate],
     console_cas: Sequence[x509.Certificate] = (),
 ) -> Tls:
-    """Add the handshakes and logins of every region to `facts`. Probe errors become gaps."""
+    """Attempt TLS handshakes and logins at the database pods from every region, and return `facts` with the results."""
     design, access = clusters.fleet.plan, clusters.fleet.database
     plan = database_of(design)
     addressable = [member for member in members if member.address is not None]
@@ -197,7 +197,7 @@ def forge_credentials(user: str, trusted: Sequence[x509.Certificate]) -> LoginCr
 
 
 def plan_handshakes(design: Plan, source: str, members: Sequence[MemberPod]) -> Iterator[AuthProbe]:
-    """Yield the handshakes and plain HTTP requests of a region, where policy admits its clients."""
+    """Yield the TLS handshakes and plain HTTP requests to send from `source` to database pods that allow it."""
     plan = database_of(design)
     for member in members:
         sql_clients = client_regions(design, member.region, plan.sql_port)
@@ -214,7 +214,7 @@ def plan_handshakes(design: Plan, source: str, members: Sequence[MemberPod]) -> 
 
 
 def choose_routes(design: Plan, sources: Sequence[str], members: Sequence[MemberPod]) -> list[Route]:
-    """Give each pod one region whose clients policy admits, because every failed login shows in the database's log.
+    """Return (client region, database pod) pairs for login tests: one allowed region per pod, to limit log noise.
 
     The regions take turns: a pod's flags apply to all clients, and CockroachDB's rules for a client to all pods.
     """
@@ -246,7 +246,7 @@ def _preferably_remote(regions: Sequence[str], member: MemberPod) -> Sequence[st
 
 
 def build_target(probe: AuthProbe, plan: DatabasePlan, credentials: LoginCredentials) -> HandshakeTarget:
-    """Encode a probe as a target of the agent's request."""
+    """Return the agent's parameters (address, port, TLS options, credentials) for a handshake or login probe."""
     sql = probe.port is DatabasePort.SQL
     target: HandshakeTarget = {
         "address": str(probe.member.address),

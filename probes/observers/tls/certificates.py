@@ -231,7 +231,7 @@ def describe_certificates(
 
 
 def key_fingerprint(pem: str) -> str:
-    """Return the `Certificate.key` that matches the private key in a PEM text; "" if there is no key.
+    """Return the SHA-256 fingerprint of the public half of the private key in a PEM text; "" if there is no key.
 
     Raises:
         ValueError: the key is malformed or encrypted, or there are several.
@@ -253,7 +253,7 @@ def key_fingerprint(pem: str) -> str:
 
 
 def forged_credential(real_ca: x509.Certificate, common_name: str) -> ClientCredential:
-    """Issue a one-hour server and client certificate from a CA with the same subject but a different key."""
+    """Create a one-hour certificate and key, signed by a fake CA with the subject of `real_ca` but another key."""
     leaf_key, ca_key, ca_name = new_key(), new_key(), real_ca.subject
     usages = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
     leaf = certificate_pem(named(common_name), leaf_key, ca_name, ca_key, x509.BasicConstraints(False, None), usages)

@@ -38,14 +38,14 @@ Route: TypeAlias = tuple[str, MemberPod]
 
 @dataclass(frozen=True)
 class ControlClient:
-    """The declared SQL user, as a client in any region."""
+    """A client that logs in with the real credentials, as the positive control for logins that must fail."""
 
     dialer: Dialer
     plan: DatabasePlan
     access: DatabaseAccess
 
     def log_in(self, routes: Sequence[Route], closed_rpc: Collection[Route] = ()) -> dict[Route, list[Login]]:
-        """Log in on all routes concurrently: on the SQL port and then, except on `closed_rpc`, on the RPC port."""
+        """Log in on each (region, pod) route: to the SQL port and, unless in `closed_rpc`, CockroachDB's RPC port."""
 
         def attempts(route: Route) -> list[Login]:
             ports = [DatabasePort.SQL]
@@ -56,7 +56,7 @@ class ControlClient:
         return dict(map_concurrently(attempts, routes))
 
     def find_users(self, routes: Sequence[Route], names: Sequence[str]) -> tuple[str, ...]:
-        """Return those of the users that exist, from the first pod that answers. Raises DatabaseError or OSError."""
+        """Return the SQL users among `names` that exist in the database. Raises DatabaseError or OSError."""
         statement = FIND_USERS.format(", ".join("%s" for _ in names))
         failure = DatabaseError("no control login succeeded")
         for route in routes:

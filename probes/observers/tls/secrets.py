@@ -119,7 +119,7 @@ def read_secrets(
 
 
 def observe_files(clusters: Clusters, members: Sequence[MemberPod]) -> tuple[tuple[MountedFile, ...], tuple[Gap, ...]]:
-    """Read the files mounted in database pods. The caller sets `is_ca_key`."""
+    """Read the mode, owner and key fingerprint of files mounted in database pods. `is_ca_key` is left unset."""
 
     def dump_files(cluster: Cluster, member: MemberPod) -> str:
         command = ["/bin/sh", "-c", FILES_SCRIPT, "sh", *member.mount_paths]
@@ -141,7 +141,7 @@ def observe_files(clusters: Clusters, members: Sequence[MemberPod]) -> tuple[tup
 
 
 def parse_files(member: MemberPod, output: str) -> tuple[list[MountedFile], list[Gap]]:
-    """Parse the output of FILES_SCRIPT. Unreadable keys become gaps."""
+    """Parse a database pod's file listing (output of `FILES_SCRIPT`) into facts. Unreadable keys become gaps."""
     files: list[MountedFile] = []
     gaps: list[Gap] = []
     for part in output.split("\x1e")[1:]:
@@ -174,7 +174,7 @@ def parse_files(member: MemberPod, output: str) -> tuple[list[MountedFile], list
 
 
 def _decode_entry(data: str) -> str:
-    """Decode an entry, dropping non-ASCII bytes: PEM blocks may be embedded in other text."""
+    """Decode a Secret's base64 value to text, dropping non-ASCII bytes; "" if it is not valid base64."""
     try:
         return base64.b64decode(data).decode("ascii", "ignore")
     except binascii.Error:

@@ -35,7 +35,7 @@ _FAILED = (ProbeOutcome.DROPPED, ProbeOutcome.PROHIBITED, ProbeOutcome.REFUSED)
 
 @dataclass(frozen=True)
 class FailedFlow:
-    """A flow, and a function that returns its `Trace.policy`. The other attributes are those of `Trace`."""
+    """A failed flow to trace, a function that describes its policy verdict, and counts of its nodes' other paths."""
 
     flow: TracedFlow
     policy: Callable[[], str]
@@ -59,17 +59,17 @@ class _NodePaths:
         self._received = Counter((a[0], b, protocol, fails) for (a, b, protocol), fails in self.fails.items())
 
     def others_from(self, source: NodeKey, region: str, protocol: ProbeProtocol) -> OtherPaths:
-        """Count a node's paths to a region, except one that fails."""
+        """Count the working and failing paths from a node to a region, leaving out the one failing path in question."""
         return OtherPaths(self._sent[source, region, protocol, False], self._sent[source, region, protocol, True] - 1)
 
     def others_to(self, target: NodeKey, region: str, protocol: ProbeProtocol) -> OtherPaths:
-        """Count a region's paths to a node, except one that fails."""
+        """Count the working and failing paths from a region to a node, leaving out the one failing path in question."""
         working, failing = (self._received[region, target, protocol, fails] for fails in (False, True))
         return OtherPaths(working, failing - 1)
 
 
 class FailureFinder:
-    """Has `readers` for the fact families with probes that a trace can repeat, the most specific first."""
+    """A finder of failed flows to trace. `readers` maps fact family names to functions that yield their failures."""
 
     def __init__(self, fleet: Fleet, policies: Policies, probe_set: ProbeSet) -> None:
         self._plan, self._policies = fleet.plan, policies

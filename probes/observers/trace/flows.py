@@ -16,7 +16,7 @@ With those that follow, they are ephemeral both in Linux and in RFC 6335, so tha
 
 
 def traceable_flow(plan: Plan, probe: ObservedFlow) -> TracedFlow | None:
-    """Return the flow of a probe over IPv4 and TCP or UDP. One to a ClusterIP has none: its target varies."""
+    """Convert a probe to a flow that can be traced; None if it targets a ClusterIP or is not TCP or UDP over IPv4."""
     source, target, trial = probe.source, probe.target, probe.trial
     to_service = any(target.address in region.service_cidr for region in plan.regions)
     if to_service or target.family != 4 or trial.protocol not in ("TCP", "UDP"):

@@ -61,7 +61,7 @@ class Frame:
 
 
 def decode(data: bytes) -> Headers | None:
-    """Decode what `header_filter` accepted; None if that is neither TCP nor UDP."""
+    """Decode a captured IPv4 packet's headers, the inner ones if it is tunnelled; None unless it is TCP or UDP."""
     from scapy.layers import inet  # slow to load
 
     outer = inet.IP(data)
@@ -135,7 +135,7 @@ def _padded(data: bytes) -> bytes:
 
 
 def find_exchange(frames: Sequence[Frame], client: SocketAddress) -> tuple[list[Frame], list[Frame]]:
-    """Return the captures of a client socket's request, and those of the reply."""
+    """Return the captured frames of the request from a `client` (address, port) and of its reply, following NAT."""
     opening = [frame for frame in frames if frame.headers.opens]
     identities = {frame.headers.identity for frame in opening if frame.headers.source == client}
     requests = [frame for frame in opening if frame.headers.identity in identities]

@@ -79,7 +79,7 @@ class _Sender:
 
 
 class _Tracer:
-    """The state of one trace."""
+    """The tracer of one flow, which captures its probes on the source and target nodes."""
 
     def __init__(self, clusters: Clusters, probe_set: ProbeSet, flow: TracedFlow, source: ProbePod) -> None:
         self._clusters, self._probe_set, self._flow, self._plan = clusters, probe_set, flow, clusters.fleet.plan
@@ -90,7 +90,7 @@ class _Tracer:
         self._senders = [self._source, *self._control_senders()]
 
     def run(self) -> Trace:
-        """Start the captures, send, and read the captures."""
+        """Capture while the probes and controls are sent, and return the resulting trace. Raises ProbeError."""
         started = self._start_captures()
         sent = dict(self._clusters.each(self._senders, lambda sender: sender.pod.region, _send))
         frames = self._stop_captures(started)
@@ -117,7 +117,7 @@ class _Tracer:
         )
 
     def _control_senders(self) -> Iterator[_Sender]:
-        """Yield the control senders. A fault may spare one protocol, one direction, or the path to a third node."""
+        """Yield the probe pods that send TCP and UDP controls: between the flow's nodes, and to a third node."""
         pods = first_on_each_node(self._probe_set) if self._plan.underlay.admits_probes else []
         ends = [pod for pod in pods if pod.node_key in self._nodes]
         regions = {region for region, _ in self._nodes}
@@ -168,7 +168,7 @@ class _Tracer:
         return [self._name] if is_source else [self._name, f"{self._name}-senders"]
 
     def _stop_captures(self, started: dict[ProbePod, FlowRoutesResult]) -> list[Frame]:
-        """Return the frames of the complete captures. The source's node comes first in `started`."""
+        """Stop the captures and return their frames. A node whose capture dropped packets becomes a gap."""
 
         def stop(cluster: Cluster, host: ProbePod) -> list[CaptureState]:
             names = self._capture_names(host)
@@ -215,7 +215,7 @@ def _frames(host: ProbePod, state: CaptureState, devices: FlowRoutesResult) -> I
 def _attempts(
     sender: _Sender, outcomes: Sequence[ProbeOutcome], frames: Sequence[Frame]
 ) -> Iterator[tuple[TraceAttempt, list[Frame]]]:
-    """Yield each conclusive attempt with its frames. Those of other connections are discarded here."""
+    """Yield each conclusive probe of a sender as a trace attempt, with the captured frames that belong to it."""
     for port, outcome in zip(sender.ports, outcomes, strict=True):
         requests, replies = find_exchange(frames, (str(sender.pod.address), port))
         if outcome is ProbeOutcome.DROPPED:
@@ -245,7 +245,7 @@ def _without_retransmissions(requests: Sequence[Frame], replies: Sequence[Frame]
 
 
 def _transit_seconds(pod: ProbePod, frames: Sequence[Frame]) -> float:
-    """Return the time between an attempt's first and last point on the pod's node, without retransmissions."""
+    """Return the seconds between an attempt's first and last capture on the pod's node, ignoring retransmissions."""
     first_seen = {
         frame.point: frame.seconds
         for frame in reversed(frames)

@@ -83,7 +83,7 @@ class NodeAddresses:
             return self._listed
 
     def _read_addresses(self, cluster: Cluster) -> list[tuple[str, str]]:
-        """Return (address, node name). A node sends errors from the address of the device that leads back."""
+        """Return (address, node name) for all addresses of a cluster's nodes, including those of tunnel devices."""
         found = []
         for node in cluster.items("/api/v1/nodes"):
             name, annotations = node["metadata"]["name"], node["metadata"].get("annotations") or {}
@@ -100,7 +100,7 @@ class NodeAddresses:
 def trace_with_ttl(
     clusters: Clusters, probe_set: ProbeSet, flow: TracedFlow, source: ProbePod, nodes: NodeAddresses
 ) -> Trace:
-    """Trace a flow that `source` sends. It takes about 3.5 s, or 2.5 s if the target is not a probe pod.
+    """Trace a flow from `source` like traceroute, with low TTLs and without packet capture. It takes about 3 s.
 
     Raises:
         ProbeError: an end of the flow could not send, or the nodes could not be listed.
@@ -110,7 +110,7 @@ def trace_with_ttl(
 
 @dataclass(frozen=True, eq=False)
 class _Sender:
-    """A pod and its probes, in order, but see `_remainder`. `listener` is the UDP port of the other end."""
+    """A pod and the TTL probes that it sends, in the flow's direction or as a `reply` to the other end's `listener`."""
 
     pod: ProbePod
     reply: bool
@@ -119,7 +119,7 @@ class _Sender:
 
 
 class _TtlTracer:
-    """The state of one trace."""
+    """The tracer of one flow, which sends probes with low TTLs and records the ICMP errors."""
 
     def __init__(self, clusters: Clusters, probe_set: ProbeSet, flow: TracedFlow, source: ProbePod) -> None:
         self._clusters, self._flow, self._source, self._plan = clusters, flow, source, clusters.fleet.plan
@@ -131,7 +131,7 @@ class _TtlTracer:
         self._peers = [pod for pod in first_on_each_node(probe_set) if has_peers and pod.node_key not in ends]
 
     def run(self, node_addresses: NodeAddresses) -> Trace:
-        """Send the probes, ask the target which of them have arrived, and name the senders of the errors."""
+        """Send the TTL probes, and return a trace of which nodes sent ICMP errors and how many probes arrived."""
         senders = [*self._senders(reply=False), *(self._senders(reply=True) if self._target else ())]
         errors = self._send_all(senders, _send_one_way)
         first = self._send_all(senders, _send_first_pass)
@@ -177,7 +177,7 @@ class _TtlTracer:
         return (pod.region, pod.address, port) == (place.region, self._flow.target_address, self._flow.port)
 
     def _senders(self, *, reply: bool) -> Iterator[_Sender]:
-        """Yield the sender in one direction, and then a peer, preferably in the receiver's cluster."""
+        """Yield the pod and probes for the request or `reply` direction, then a third node's pod for comparison."""
         flow = self._flow
         pod, receiver = (self._target, self._source) if reply else (self._source, self._target)
         assert pod is not None
@@ -204,9 +204,9 @@ class _TtlTracer:
     def _probes_with_option(
         self, pod: ProbePod, address: str, receiver: ProbePod | None, *, reply: bool
     ) -> Iterator[tuple[ProbeRole, BatchSpec]]:
-        """Yield probes that end at the receiving node although the tunnel copies the TTL, and some that go all the way.
+        """Yield probes whose IP timestamp option overflows at the receiving node, for IP-in-IP, which copies the TTL.
 
-        The latter show whether the path treats packets with the option like the others.
+        Further probes carry the option all the way, to show whether the path treats such packets like the others.
         """
         for hop in (MAX_OPTION_HOPS, RECEIVING_HOP):
             for _ in range(MANY):
@@ -215,7 +215,7 @@ class _TtlTracer:
                 yield ProbeRole.CONTROL, control | {"ttl": FULL_TTL, "overflow_at": hop}
 
     def _like_flow(self, pod: ProbePod, ttl: int, *, reply: bool) -> BatchSpec:
-        """Return a request, or a packet like a reply: from the port next to the listener's, to a closed client port.
+        """Return a probe with this TTL that imitates the traced flow's request or, with `reply`, its reply.
 
         The kernel reports no ICMP error for the real reply, if that is a SYN-ACK.
         """
@@ -228,7 +228,7 @@ class _TtlTracer:
         return spec | {"mark": (TRACE_PREFIX + secrets.token_bytes(3)).hex()} if self._target else spec
 
     def _controls(self, pod: ProbePod, address: str, receiver: ProbePod | None, ttl: int) -> list[BatchSpec]:
-        """Return probes of the other two protocols. Ping comes last, because it is often filtered."""
+        """Return control probes with this TTL in the protocols that the flow does not use: TCP or UDP, then ICMP."""
         listens = receiver is not None and receiver.ready
         ports = (receiver.udp_port, receiver.tcp_port) if receiver and listens else (UNUSED_PORT, UNUSED_PORT)
         kind, port = ("datagram", ports[0]) if self._flow.protocol is ProbeProtocol.TCP else ("connect", ports[1])
@@ -244,7 +244,7 @@ class _TtlTracer:
         return {(address, port) for address, port in clients}
 
     def _count_arrivals(self, dropped: Sequence[BatchSpec], half_open: set[tuple[str, int]]) -> int | None:
-        """Return how many of the requests the target has received; None if it is not a probe pod."""
+        """Return how many of the unanswered (`dropped`) probes reached the target; None if it is not a probe pod."""
         if (target := self._target) is None:
             return None
         if self._flow.protocol is ProbeProtocol.UDP:
@@ -266,7 +266,7 @@ class _TtlTracer:
         return nodes
 
     def _with_nodes(self, pod: ProbePod, probes: Sequence[TtlProbe], nodes: dict[str, Place]) -> Iterator[TtlProbe]:
-        """Add `TtlProbe.node`. A pod's interface has no address on its node, which then uses any of its others."""
+        """Yield the TTL probes with `node` set to the node or cluster that sent each one's ICMP error, if known."""
         gateways = {probe.sender for probe in probes if probe.expired and probe.ttl == 1}
         for probe in probes:
             node = nodes.get(str(probe.sender)) or self._cluster_of(probe.sender)
@@ -289,7 +289,7 @@ def _is_attempt(probe: TtlProbe) -> bool:
 
 
 def _send(cluster: Cluster, sender: _Sender) -> _Results:
-    """Return the conclusive probes, each with its request."""
+    """Send a sender's TTL probes, and return (result, probe specification) for each that is conclusive."""
     paced = [spec | {"start_after": index * SPACING_S} for index, (_, spec) in enumerate(sender.probes)]
     operation = ops.probe(batches=paced)
     run = run_agent(cluster, sender.pod.namespace, sender.pod.name, [operation], enter=sender.pod.enters)
@@ -328,7 +328,7 @@ def _await_next_error(first_pass: _Results) -> None:
 
 
 def _remainder(sender: _Sender, first_pass: _Results) -> _Sender:
-    """Return the sender with the probes that are left. To a silent hop, one more probe and a few controls go first.
+    """Return the sender with only the probes not sent in the first pass, starting with a few to each silent hop.
 
     The flow can use up that hop's errors unnoticed: if its port was changed on the way, they match no socket.
     """

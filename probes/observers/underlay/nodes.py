@@ -101,7 +101,7 @@ class _NodeResult:
 
 @observer("underlay")
 def observe_underlay(clusters: Clusters, probe_set: ProbeSet) -> Underlay:
-    """Probe from all nodes and external vantage points concurrently. Probe errors become gaps."""
+    """Collect the nodes' traceroutes, port probes, sysctls, clock offsets and exposed public ports. Errors are gaps."""
     inventory = observe_inventory(clusters, probe_set)
     port_plan = plan_port_probes(clusters.fleet.plan, inventory)
     nodes = [(end.region, end.node) for end in port_plan.endpoints]
@@ -143,7 +143,7 @@ def observe_underlay(clusters: Clusters, probe_set: ProbeSet) -> Underlay:
 def _harmless_probes(
     clusters: Clusters, probe_set: ProbeSet, inventory: Inventory, specs: list[PortProbeSpec]
 ) -> tuple[list[PortProbeSpec], list[UnderlayPortProbe]]:
-    """Return the probes to send, and the facts about those that could reset a BGP session."""
+    """Split port probes into those to send, and "withheld" results for those that could reset a BGP session."""
     if not probe_set.on_hosts() or all(spec.role is not PortRole.BGP for spec in specs):
         return specs, []
     configuration = observe_configuration(clusters, probe_set)
@@ -225,7 +225,7 @@ def _operations(
 def read_run(
     pod: ProbePod, run: AgentRun, specs: Sequence[PortProbeSpec], targets: Sequence[ProbeEndpoint]
 ) -> _NodeResult:
-    """Parse a node's agent run. Each failed operation becomes a gap."""
+    """Parse a node's traceroutes, port probes, sysctls and clock offset from its agent's results. Errors are gaps."""
     clock, files, probes = run.operations
     gaps = [
         Gap.of_node(pod.region, pod.node, subject, response["error"])
@@ -292,7 +292,7 @@ def with_persistence(setting: KernelSetting, files: dict[str, str] | None) -> Ke
 
 
 def read_clock(pod: ProbePod, rounds: Sequence[Sequence[float]]) -> ClockOffset:
-    """Return the node's offset from the runner. The rounds measure the reverse, so the sign is inverted."""
+    """Return the offset of a node's clock from the runner's, in seconds, estimated from timestamp exchanges."""
     offset, uncertainty = estimate_clock_offset(rounds)
     return ClockOffset(pod.region, pod.node, -offset, uncertainty)
 
@@ -348,7 +348,7 @@ ExternalResult = tuple[tuple[ExternalPortProbe, ...], tuple[VantageKind, ...], t
 
 
 def runner_api_probes(clusters: Clusters, inventory: Inventory) -> Iterable[ExternalPortProbe]:
-    """Count successful API requests as port probes if the runner is the administrator's host."""
+    """Yield an "open" port probe for each API server that answered, if the runner is the administrator's host."""
     if not any(not vantage.command for vantage in list_vantage_points(clusters.fleet, VantageKind.ADMIN)):
         return
     for region in clusters.regions:

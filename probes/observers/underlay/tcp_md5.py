@@ -26,7 +26,7 @@ AGENT_TIMEOUT = timedelta(seconds=20)
 def mark_undelivered(
     clusters: Clusters, hosts: Sequence[ProbePod], probes: Sequence[UnderlayPortProbe]
 ) -> list[UnderlayPortProbe]:
-    """Return the probes, with `undelivered` set where the target counted no SYN of a repetition.
+    """Repeat timed-out BGP port probes, and return all with `undelivered` set if TCPMD5NotFound did not rise.
 
     Only probes of a BGP port that answered no node of their region are repeated. The counter does not tell senders
     apart, so the regions take turns. A probe stays as it is if an agent fails.

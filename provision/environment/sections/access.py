@@ -107,7 +107,7 @@ class Probes(Section):
         return [key for key in keys if getattr(self, key) not in (None, False, "none")]
 
     def pod_settings(self) -> PodSettings:
-        """Return the keys that apply to every pod."""
+        """Return the pull Secrets, PriorityClass, labels and resources that apply to every pod of a run."""
         resources = self.resources or Resources()
         requests, limits = resources.requests.pairs(), resources.limits.pairs()
         return PodSettings(self.pull_secret, self.priority_class, tuple(self.labels.items()), requests, limits)

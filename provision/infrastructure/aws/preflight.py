@@ -16,7 +16,7 @@ _STANDARD_FAMILY = re.compile(r"([acdhimrtz]|im|is)\d")
 
 
 def check_region(ec2: Ec2, plan: Plan, settings: AwsSettings) -> None:
-    """Raise `ProvisionError` if the region cannot hold its part of the plan."""
+    """Raise `ProvisionError` if an AWS region's zones, AMI, instance type or quotas do not allow the plan."""
     real = re.search(r"\.(amazonaws\.com|api\.aws)", client("ec2", ec2.region).meta.endpoint_url)
     if real and plan.encapsulation is Encapsulation.NONE:
         raise ProvisionError(

@@ -70,7 +70,7 @@ def state_of(item: Json) -> str:
 
 
 def find(ec2: Ec2, kind: ResourceKind, run_id: str = "") -> list[Json]:
-    """Return the live resources of one run, or of all. A peering counts in its requester's region.
+    """Return the EC2 resources of a kind that one provisioning run, or any, has created and not yet deleted.
 
     The tags are checked here as well as by the filter, because the result decides what is deleted.
     """
@@ -104,7 +104,7 @@ def scan(ec2: Ec2, run_id: str = "") -> Iterator[ManagedResource]:
 
 
 def ensure(ec2: Ec2, run: ProvisioningRun, kind: ResourceKind, name: str, **parameters: Any) -> Json:
-    """Describe the run's resource with this Name tag, creating it from `parameters` if there is none.
+    """Return the run's EC2 resource with this Name tag, after creating it from `parameters` if there is none.
 
     Raises ProvisionError.
     """
@@ -195,7 +195,7 @@ def _delete(ec2: Ec2, kind: ResourceKind, item: Json) -> None:
 
 @dataclass(frozen=True, order=True)
 class IngressRule:
-    """One rule in EC2's terms: for ICMP, `first` is the type and `last` the code."""
+    """An ingress rule of a security group. `first` and `last` are ports or, for ICMP, the type and the code."""
 
     protocol: str
     first: int
@@ -210,7 +210,7 @@ class IngressRule:
 
 
 def ingress_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
-    """Yield a region's rules. Sources are CIDRs: a group cannot be referenced across an inter-region peering."""
+    """Yield the security group rules for a region's nodes. Sources are CIDRs, which also work across regions."""
     local, nodes = [region.node_cidr], [peer.node_cidr for peer in plan.regions]
     for ports in plan.underlay.open_ports:
         yield from _allow("administrators", plan.underlay.administrators, "tcp", *ports)
@@ -251,7 +251,7 @@ def _pod_traffic_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
 
 
 def reconcile_ingress(ec2: Ec2, group: Json, rules: Iterable[IngressRule]) -> None:
-    """Add missing rules and revoke other CIDR rules, such as those for an administrator's previous address."""
+    """Make a security group's CIDR ingress rules equal to `rules`: add the missing ones, and revoke the others."""
     desired = set(rules)
     present = {
         IngressRule(rule["IpProtocol"], rule.get("FromPort", ANY), rule.get("ToPort", ANY), source["CidrIp"])

@@ -44,7 +44,7 @@ class VpcIds:
 
 @dataclass
 class AwsInfrastructure:
-    """Implements `meshproof.provision.infrastructure.Infrastructure`."""
+    """The `Infrastructure` that creates, lists and deletes an environment's VPCs and EC2 instances on AWS."""
 
     plan: Plan
     settings: AwsSettings

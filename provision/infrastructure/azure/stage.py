@@ -41,7 +41,7 @@ _SIZE_NEEDS = {"CpuArchitectureType": "x64", "PremiumIO": "True", "HyperVGenerat
 
 @dataclass
 class AzureInfrastructure:
-    """Implements `meshproof.provision.infrastructure.Infrastructure`."""
+    """The `Infrastructure` that creates, lists and deletes an environment's VNets and VMs on Azure."""
 
     plan: Plan
     settings: AzureSettings
@@ -69,7 +69,7 @@ class AzureInfrastructure:
         )
 
     def up(self, run: ProvisioningRun) -> dict[str, tuple[Host, ...]]:
-        """Deploy the template, then read each VM's host key through Run Command."""
+        """Deploy the networks and VMs, read the VMs' SSH host keys, and return the hosts by region."""
         template, timeout = ArmTemplate(self.plan, self.settings, run), self.settings.boot_timeout.total_seconds()
         [addresses] = self.runner.run([self._step("deploy networks and VMs", partial(self._deploy, template))])
         vms = {name: template.id_of(VM, name) for region in self.plan.regions for name in planned_nodes(region)}
@@ -85,7 +85,7 @@ class AzureInfrastructure:
         }
 
     def down(self, run_id: str) -> None:
-        """Delete the run's group; or only its billed resources, if it holds foreign ones or cannot be deleted.
+        """Delete the run's resource group; only its billed resources if it holds foreign ones or deletion fails.
 
         Raises CompoundError if the group is left.
         """
@@ -217,7 +217,7 @@ def _stop_billing(run_id: str, az: Az) -> None:
 
 
 def _is_own(resource: Json, run_id: str) -> bool:
-    """Return whether the template created a resource. Tags do not suffice: Azure Policy can copy the group's."""
+    """Return whether this run's ARM template created a resource, by tag and name: Azure Policy can copy tags."""
     kind, tagged = resource["type"].lower(), (resource.get("tags") or {}).get(RUN_TAG) == run_id
     if kind in (NSG.lower(), VNET.lower()):
         return bool(tagged and resource["name"] == resource["location"])

@@ -26,7 +26,7 @@ UBUNTU = {"publisher": "Canonical", "offer": "ubuntu-24_04-lts", "sku": "server"
 
 @dataclass(frozen=True)
 class ArmTemplate:
-    """Renders the template. Networks are named after their region; all other resources after their node."""
+    """An environment's ARM template. Networks are named after their region, other resources after their node."""
 
     plan: Plan
     settings: AzureSettings

@@ -117,7 +117,7 @@ class ClusterView:
         ] = {}
 
     def _endpoints(self) -> Iterator[tuple[int, Endpoint | HostEndpoint]]:
-        """Yield the pods and host endpoints, each after its position."""
+        """Yield (position in `resources`, endpoint) for each pod and host endpoint."""
         for position, resource in enumerate(self.resources):
             if not isinstance(resource, NetworkSet):
                 yield position, resource
@@ -158,7 +158,7 @@ class ClusterView:
         return self._address_cache[address]
 
     def resolve_named_port(self, name: str, members: int) -> Iterator[tuple[Protocol, int]]:
-        """Yield the (protocol, port) of a named port on each member that defines it."""
+        """Yield the (protocol, port) of a named port on each endpoint in the bitset `members` that defines it."""
         for position in bit_positions(members & self._by_port_name.get(name, 0)):
             member = self.resources[position]
             if not isinstance(member, NetworkSet):
@@ -287,7 +287,7 @@ def _applies_at(policy: CalicoPolicy, stage: EnforcementStage) -> bool:
 
 
 def get_tier_settings(snapshot: PolicySnapshot, cluster: str, tier: str) -> tuple[float, bool]:
-    """Return (order, default action is Deny). An undefined tier is assumed to precede `default`."""
+    """Return a Calico tier's (order, default action is Deny); (0, True) if the cluster does not define the tier."""
     return _tier_settings(snapshot, cluster).get(tier, (0.0, True))
 
 
@@ -300,7 +300,7 @@ def _tier_settings(snapshot: PolicySnapshot, cluster: str) -> dict[str, tuple[fl
 
 
 def _sort_tiers(snapshot: PolicySnapshot, cluster: str, policies: Iterable[CalicoPolicy]) -> tuple[TierPolicies, ...]:
-    """Sort tiers by order and name. An undefined tier comes last and denies by default."""
+    """Group Calico policies into tiers, both in evaluation order. An undefined tier is last and denies by default."""
     settings = _tier_settings(snapshot, cluster)
     by_tier = grouped((policy.tier, policy) for policy in policies)
     names = sorted(by_tier, key=lambda name: (name not in settings, settings.get(name, (inf, True))[0], name))

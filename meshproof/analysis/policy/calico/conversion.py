@@ -30,7 +30,7 @@ _ENTITY_FIELDS = {Direction.INGRESS: "source", Direction.EGRESS: "destination"}
 
 
 def convert_network_policy(policy: Policy) -> CalicoPolicy:
-    """Convert a Kubernetes NetworkPolicy.
+    """Convert a Kubernetes NetworkPolicy to the equivalent Calico policy.
 
     Raises:
         ValueError: the policy is invalid.
@@ -62,7 +62,7 @@ def convert_network_policy(policy: Policy) -> CalicoPolicy:
 
 
 def convert_cluster_policy(policy: Policy) -> CalicoPolicy:
-    """Convert a policy of the `TIERED_KINDS`. It applies only in the directions that have rules.
+    """Convert a ClusterNetworkPolicy or (Baseline)AdminNetworkPolicy to the equivalent Calico policy.
 
     Raises:
         ValueError: the policy is invalid.
@@ -94,7 +94,7 @@ def _expand_rule(
     peers: list[dict[str, Any]],
     ports: list[dict[str, Any]],
 ) -> Iterator[CalicoRule]:
-    """Yield one rule per peer and protocol; an empty list matches all."""
+    """Yield a Calico rule for each combination of `peers` and `ports`. An empty list matches all peers or ports."""
     for peer, port in product(peers or [{}], ports or [{}]):
         fields: dict[str, Any] = {"action": action, _ENTITY_FIELDS[direction]: peer}
         if port:
@@ -104,7 +104,7 @@ def _expand_rule(
 
 
 def _cluster_rules(name: str, direction: Direction, fields: Mapping[str, Any]) -> Iterator[CalicoRule]:
-    """Fail closed on a rule that Calico cannot convert: Accept matches nothing, Deny and Pass deny all traffic."""
+    """Yield the Calico rules for an Admin or Baseline rule. If unconvertible, Accept gives none, others deny all."""
     action = _ACTIONS[fields["action"]]
     peers, protocols = fields.get(_PEER_FIELDS[direction]) or (), fields.get("protocols") or ()
     if any(map(_KNOWN_PEERS.isdisjoint, peers)) or any(map(_has_reversed_range, protocols)):
@@ -137,7 +137,7 @@ def _cluster_peer(peer: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _workloads(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert pod and namespace selectors, including ClusterNetworkPolicy's `namespaces` and `pods`."""
+    """Convert the pod and namespace selectors of a Kubernetes policy to Calico's `selector` and `namespaceSelector`."""
     if "namespaces" in fields:
         return {"selector": _pod_selector(None), "namespaceSelector": _namespace_selector(fields["namespaces"])}
     fields = fields.get("pods", fields)
@@ -175,7 +175,7 @@ def _terms(selector: Mapping[str, Any] | None) -> Iterator[Selector]:
 
 
 def _ports(items: Any) -> Iterator[dict[str, Any]]:
-    """Group ports by protocol; an entry without a port matches all ports."""
+    """Yield Calico's `protocol` and `ports` for each protocol in a NetworkPolicy rule's ports; [] means all ports."""
     by_protocol: defaultdict[str, list[Any]] = defaultdict(list)
     for entry in items:
         port, last = entry.get("port"), entry.get("endPort")

@@ -62,7 +62,7 @@ MAX_SHADOWS = 64
 
 
 def find_dead_calico_rules(snapshot: PolicySnapshot) -> tuple[DeadRule, ...]:
-    """Return the dead rules of each cluster in evaluation order.
+    """Return the Calico rules that can never match, for each cluster in evaluation order.
 
     A policy that applies to nothing is reported once, under its own path. Reasons that depend on existing endpoints are
     reported only for clusters with known pods.
@@ -80,7 +80,7 @@ def policy_clusters(snapshot: PolicySnapshot) -> tuple[str, ...]:
 
 
 class DeadRuleFinder:
-    """Finds the dead rules of one cluster."""
+    """Finds the Calico policy rules of one cluster that can never match."""
 
     def __init__(self, view: ClusterView, snapshot: PolicySnapshot) -> None:
         self._view = view
@@ -89,7 +89,7 @@ class DeadRuleFinder:
         self._dual_stack = any(endpoint.ipv6_address for endpoint in snapshot.endpoints)
 
     def find(self) -> Iterator[DeadRule]:
-        """Yield the dead rules. A Kubernetes rule is dead only if all Calico rules that it expands to are."""
+        """Yield the rules that never match. A Kubernetes rule counts only if none of its Calico rules can match."""
         for invalid, reason in self._view.invalid_policies:
             yield DeadRule(invalid.path, "invalid", explanation=f"invalid policy: {reason}")
         for tier in self._view.tiers:
@@ -148,7 +148,7 @@ class DeadRuleFinder:
         return self._dual_stack and 6 in rule.families and any(6 not in other.families for other in earlier)
 
     def _unmatched(self, policy: CalicoPolicy, rule: CalicoRule) -> DeadRule | None:
-        """Report a rule that matches no existing endpoint or named port."""
+        """Return a `DeadRule` if a rule's selector or named ports match no existing endpoint; otherwise None."""
         entities = {True: (rule.destination, "destination"), False: (rule.source, "source")}
         for is_destination, (entity, name) in entities.items():
             is_subject = is_destination is (rule.direction is Direction.INGRESS)
@@ -165,7 +165,7 @@ class DeadRuleFinder:
         return None
 
     def _undefined_ports(self, rule: CalicoRule, entity: EntityRule, members: int) -> str:
-        """Return an explanation if the entity has only named ports and none resolves, else ""."""
+        """Return an explanation if a rule's source or destination has only named ports, all undefined; else ""."""
         if entity.ports is None or entity.ports.numbers or not entity.ports.names:
             return ""
         for name in entity.ports.names:
@@ -178,7 +178,7 @@ class DeadRuleFinder:
 
 
 def _contradiction(rule: CalicoRule) -> DeadRule | None:
-    """Report a rule whose own fields exclude every packet."""
+    """Return a `DeadRule` if a rule's own fields exclude every packet; otherwise None."""
     for entity, name in ((rule.source, "source"), (rule.destination, "destination")):
         if dead := _entity_contradiction(rule, entity, name):
             return dead
@@ -220,7 +220,7 @@ def _protocol_names(protocols: int) -> str:
 
 
 class ShadowAnalysis:
-    """Finds the shadowed rules of one cluster."""
+    """Finds the Calico rules of one cluster that no packet reaches, because earlier rules or tiers decide it first."""
 
     def __init__(self, view: ClusterView) -> None:
         self._view = view
@@ -252,7 +252,7 @@ class ShadowAnalysis:
         return tuple(dict.fromkeys(earlier[index][0] for index in sole[:1] or sorted(shadows)))
 
     def _earlier(self, policy: CalicoPolicy, until: CalicoRule) -> Iterator[tuple[str, Selector]]:
-        """Yield the name of each rule and tier end before a rule, and the packets that it keeps from that rule."""
+        """Yield the name of each rule and tier end before the rule `until`, and the packets that it decides first."""
         candidates = bit_positions(self._overlaps.candidates(required_labels(policy.selector)))
         for tier, entries in groupby((self._enforced[number] for number in candidates), key=itemgetter(0)):
             policies = [other for _, other in entries if until.direction in other.types and _same_stage(policy, other)]
@@ -271,7 +271,7 @@ class ShadowAnalysis:
                 yield f"tier/{tier.name}/end", And((Or(tuple(map(self._selected, policies))), *not_passed))
 
     def _selected(self, policy: CalicoPolicy) -> Selector:
-        """Return the condition for the endpoints that a policy selects: by number, or by label without an inventory."""
+        """Return a solver condition for the endpoints that a policy selects: the known ones or, without pods, any."""
         if self._view.has_pods:
             return Within("endpoint", _members(self._view.selected(policy)))
         return _with_prefix("endpoint:", of_objects(policy.selector))
@@ -297,7 +297,7 @@ def _same_stage(policy: CalicoPolicy, other: CalicoPolicy) -> bool:
 
 
 def _criteria(entity: EntityRule) -> Iterator[Selector]:
-    """Yield the conditions on one end of a packet. Their keys have a space, which no label key has."""
+    """Yield the solver conditions that a rule's source or destination puts on a packet's address, port and labels."""
     yield Within("IP address", entity.nets)
     yield Within("port number", ALL_PORTS)
     if entity.ports is not None:
@@ -365,7 +365,7 @@ def explain_conflict(selector: Selector) -> str:
 
 
 def _literals(selector: Selector) -> list[Selector] | None:
-    """Flatten a conjunction into literals; None if it contains a disjunction."""
+    """Return the single label tests, possibly negated, that a selector joins with `&&`; None if it has an `||`."""
     match push_negation(selector):
         case And(terms):
             parts = [_literals(term) for term in terms]
@@ -389,7 +389,7 @@ def _describe_conflict(literals: tuple[Selector, ...]) -> str:
 
 
 def _describe_literal(literal: Selector) -> str:
-    """Describe a literal as a verb phrase."""
+    """Describe a single label test as a verb phrase, such as 'be "web"' or "be absent"."""
     match literal:
         case Equal(_, value) | Not(NotEqual(_, value)):
             return f'be "{value}"'

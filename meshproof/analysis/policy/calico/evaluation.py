@@ -42,7 +42,7 @@ SPECIAL_PORTS = frozenset({VXLAN_PORT, *(port for ports in FAILSAFE.values() for
 
 
 class CalicoEngine:
-    """Evaluates flows under Calico. Each cluster is indexed on first use."""
+    """Decides whether Calico's network policies allow a flow. Each cluster's policies are indexed on first use."""
 
     def __init__(self, snapshot: PolicySnapshot) -> None:
         self.snapshot = snapshot
@@ -54,13 +54,13 @@ class CalicoEngine:
         return grouped(((host.cluster, host.node), host) for host in self.snapshot.host_endpoints)
 
     def view(self, cluster: str) -> ClusterView:
-        """Return the index of a cluster."""
+        """Return a cluster's indexed Calico policies and endpoints, which are built on first use."""
         if cluster not in self._views:
             self._views[cluster] = ClusterView(self.snapshot, cluster)
         return self._views[cluster]
 
     def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
-        """Evaluate egress at the source or ingress at the target.
+        """Return whether policy allows a flow's egress at its source or its ingress at its target, and by which rule.
 
         Raises:
             ValueError: that pod is not in `PolicySnapshot.endpoints`.
@@ -105,7 +105,7 @@ class CalicoEngine:
         return forwarded if workload.allowed and forwarded and not forwarded.allowed else workload
 
     def _evaluate_host(self, host: HostEndpoint, flow: Flow, direction: Direction) -> DirectionDecision:
-        """Evaluate traffic that originates or terminates on the node."""
+        """Return the decision of a host endpoint's policies on a flow that starts or ends on the node itself."""
         if (flow.protocol, flow.port) in FAILSAFE[direction]:
             return DirectionDecision(True, "failsafe")
         decision = self._evaluate_pre_routing(host, flow, direction) or self._evaluate_host_tiers(
@@ -140,7 +140,7 @@ class CalicoEngine:
     def _evaluate_tiers(
         self, view: ClusterView, member: int, flow: Flow, direction: Direction, stage: EnforcementStage
     ) -> DirectionDecision | None:
-        """Return the first Allow or Deny decision, or a pod's profile after a Pass. Otherwise return None."""
+        """Return the decision of an endpoint's tiers on a flow, or of a pod's profile after a Pass; or None."""
         tie = passed_by = ""
         for tier, policies in view.applicable_policies(member, direction, stage):
             first = next(_first_matches(view, policies, flow, direction), None)

@@ -7,7 +7,7 @@ from meshproof.analysis.policy.selectors.endpoint_labels import network_set_labe
 
 
 def admitted_sets(snapshot: PolicySnapshot, pod: Endpoint, port: int) -> list[NetworkSet]:
-    """Return the sets that an ingress Allow rule for this port of the pod selects. Other rules may still deny them."""
+    """Return the network sets that an ingress Allow rule admits to a pod's port. Other rules may still deny them."""
     labels = pod_labels(pod, snapshot)
     sources = [
         rule.source.selector.included

@@ -248,12 +248,12 @@ class CalicoPolicy:
 
     @property
     def sort_key(self) -> tuple[float, str, str, str]:
-        """The evaluation order within a tier. Calico 3.32 breaks ties like this, and earlier releases otherwise."""
+        """The key that sorts the policies of a tier into evaluation order, with ties broken as in Calico 3.32."""
         return self.order, self.policy.name, self.policy.namespace, self.policy.kind.value
 
     @property
     def precedence(self) -> tuple[float, str]:
-        """The part of `sort_key` on which all releases agree. The admin tiers have one kind each, sorted by name."""
+        """The part of the evaluation order that all Calico releases share: `order` and, in admin tiers, the name."""
         return self.order, self.policy.name if self.policy.kind in TIERED_KINDS else ""
 
 

@@ -19,7 +19,7 @@ _HEADER = (
 
 
 def render_access_table(plan: Plan, policies: Policies, enforcement: Enforcement) -> str:
-    """Render all direct probes as Markdown, with mismatches first."""
+    """Render a Markdown table of the intended, predicted and observed open ports per peer pair, mismatches first."""
     predictor = shared_predictor(policies, plan, enforcement.participants)
     flows = [flow for flow in observed_flows(enforcement) if flow.direct]
     rows = [_row(plan, predictor, pair, group) for pair, group in group_by_peers(flows).items()]
@@ -40,7 +40,7 @@ def render_access_table(plan: Plan, policies: Policies, enforcement: Enforcement
 
 @dataclass(frozen=True)
 class _Row:
-    """A table row; an unspecified or unknown cell is empty."""
+    """The intended, predicted and observed open ports from one source to one target; "" where unknown."""
 
     source: str
     target: str
@@ -97,7 +97,7 @@ def _inconclusive_note(group: list[ObservedFlow]) -> str:
 
 
 def format_open_ports(flows: Iterable[ObservedFlow]) -> str:
-    """Format as "TCP 8080, 26257; UDP 53"."""
+    """Format the flows' protocols and ports as "TCP 8080, 26257; UDP 53", or "none"."""
     ports: defaultdict[str, set[int]] = defaultdict(set)
     for flow in flows:
         ports[flow.trial.protocol].add(flow.trial.port)

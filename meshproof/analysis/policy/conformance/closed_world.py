@@ -36,7 +36,7 @@ _EXPECTED = "the policy objects to allow only what policy.allow declares"
 def undeclared_flow_findings(
     plan: Plan, policies: Policies, enforcement: Enforcement, direction: Direction | None
 ) -> tuple[list[Finding], list[Finding]]:
-    """Return (violations, gaps) for the flows that the policies allow beyond the intent.
+    """Return (violations, gaps) for the database flows that the policies allow and `policy.allow` does not declare.
 
     An excess is a violation even if its witness probe failed, since only the peer's policy may be blocking it. It is a
     gap if an unread or unmodelled object could deny it, unless the probe succeeded.
@@ -75,7 +75,7 @@ def undeclared_flow_findings(
 def _unconfirmed_tiers(
     plan: Plan, policies: Policies, enforcement: Enforcement, direction: Direction | None
 ) -> Iterator[Finding]:
-    """Yield a gap for undeclared flows that are open if the CNI ignores policy.networking.k8s.io, as many do."""
+    """Yield a gap for each undeclared flow that only an Admin or Baseline tier denies, unless seen to be enforced."""
     objects = tuple(policy for policy in policies.objects if not policy.api_version.startswith(CLUSTER_POLICY_GROUP))
     if len(objects) == len(policies.objects):
         return
@@ -89,7 +89,7 @@ def _unconfirmed_tiers(
 
 
 def _denying_clusters(plan: Plan, policies: Policies, without: Policies, enforcement: Enforcement) -> Iterator[str]:
-    """Yield the clusters that blocked a probe which `policies` deny and `without` allows."""
+    """Yield the clusters that blocked a probe which all `policies` deny, but which their subset `without` allows."""
     complete, reduced = (PolicyPredictor(plan, variant, enforcement.participants) for variant in (policies, without))
     for flow in observed_flows(enforcement):
         if flow.direct and flow.result is FlowResult.BLOCKED and not flow.uncertainty:
@@ -108,7 +108,7 @@ def probe_addresses(participants: Iterable[Participant]) -> frozenset[IpAddress]
 def evaluate_undeclared_flows(
     policies: Policies, plan: Plan, transient: frozenset[IpAddress]
 ) -> tuple[PolicySnapshot, UndeclaredFlows]:
-    """Return the policy model and its undeclared flows. A region without database pods gets a planned pod."""
+    """Return the policy snapshot and the database flows that it allows beyond `policy.allow`."""
     snapshot = snapshot_of(policies, plan)
     role = next((role for role in intent_of(plan).roles if role.name == DATABASE), None)
     if role is None:
@@ -132,7 +132,7 @@ def evaluate_undeclared_flows(
 
 
 def _with_closed_ports(plan: Plan, policies: Policies) -> Plan:
-    """Return the plan with those database ports declared that are closed between all members, if only at one end."""
+    """Return the plan with database-to-database flows declared for the ports that policy denies between all members."""
     required, intent = required_connections(policies, plan), intent_of(plan)
     members = [pod for region in plan.regions for pod in required.database(region.name)]
     ports = tuple(port for port in database_of(plan).ports if required.is_closed(members, members, port))
@@ -162,7 +162,7 @@ def _subject(cluster: str, direction: Direction) -> str:
 
 
 def _as_unplanned(plan: Plan, excess: ExcessFlows) -> Unplanned | None:
-    """Return the prefix of all the peers, if they have only the database's ports, as another region would."""
+    """Return the prefix of the peers of undeclared flows if these use only database ports, as a new region would."""
     if excess.witness.address.version != 4:
         return None
     ports = flows.all_of(flows.with_protocol(Protocol.TCP), flows.among(flows.PORT, database_of(plan).ports))

@@ -26,7 +26,7 @@ _IDENTITIES = "NET-POL-016"
 
 
 def not_overruled(denied: Iterable[DeniedConnection], probes: Iterable[ObservedFlow]) -> list[DeniedConnection]:
-    """Return the denied connections that no probe has made anyway. A test pod does not count for a real one."""
+    """Return the connections that policy is predicted to deny, except those that a probe made all the same."""
     passed = grouped(
         (_probed_case(probe), probe) for probe in probes if probe.direct and probe.result is FlowResult.PASSED
     )
@@ -61,7 +61,7 @@ def _case(connection: DeniedConnection) -> tuple[str, str, str, int, int]:
 
 
 def denial_findings(denied: Sequence[DeniedConnection], required: RequiredConnections) -> list[Finding]:
-    """Return a violation for each pair of roles and regions, and each rule or default that denies it."""
+    """Return a violation for each group of denied connections with the same roles, regions and denying rule."""
     is_root = not all(_may_lack_identity(connection, required) for connection in denied)
     groups = grouped(
         ((_subject(connection), connection.denial.direction, connection.denial.decision), connection)

@@ -86,7 +86,7 @@ def check_allowed(
     what: str,
     denied: Iterable[DeniedConnection] = (),
 ) -> Verdict:
-    """Verify that all `flows` passed, and that a probe made each connection that the policy objects deny.
+    """Verify that all `flows` passed. A connection in `denied` is a violation too, unless a probe made it anyway.
 
     A failure is a gap if the policies do not deny the flow and no other probe passed between the same nodes, or if
     a default deny stops it at one of the run's own pods.
@@ -308,7 +308,7 @@ def _with_pods_used(measured: str, flows: Sequence[ObservedFlow]) -> str:
 
 
 def probe_gaps(enforcement: Enforcement, *parts: str) -> list[Finding]:
-    """Return the observer's gaps in `parts`, by default those in test pods and probes."""
+    """Return as findings the gaps in `parts` of the enforcement facts, by default those in test pods and probes."""
     return gap_findings(enforcement.gaps, *(parts or ("participants", "trials")))
 
 
@@ -353,7 +353,7 @@ def _blocked_finding(group: list[ObservedFlow], flows: list[ObservedFlow], predi
 
 
 def _pass_at_times(blocked: Iterable[ObservedFlow], flows: Iterable[ObservedFlow]) -> bool:
-    """Return whether the port and the source of each `blocked` flow are also those of `flows` that have passed."""
+    """Return whether the port and the source of each `blocked` flow also occur among the `flows` that passed."""
     passed = [flow for flow in flows if flow.result is FlowResult.PASSED]
     ports, sources = {flow.port_label for flow in passed}, {flow.source for flow in passed}
     return all(flow.port_label in ports and flow.source in sources for flow in blocked)

@@ -48,7 +48,7 @@ class ObservedFlow:
 
     @cached_property
     def result(self) -> FlowResult:
-        """Whether the flow passed. A refusal on a port without a listener comes from the target, and counts."""
+        """The probe's result: PASSED if it reached the target, even at a closed port, else BLOCKED or UNDECIDED."""
         trial = self.trial
         if trial.outcome is ProbeOutcome.OPEN or trial.received:
             return FlowResult.PASSED
@@ -112,7 +112,7 @@ def resolve_trials(participants: tuple[Participant, ...], trials: tuple[FlowTria
 
 
 def role_of(participant: Participant) -> str:
-    """Return the participant's role, or ""."""
+    """Return the policy role, such as "database", of a probe's source or target; "" if it has none."""
     return participant.role if participant.kind in (PeerKind.ROLE, PeerKind.MEMBER) else ""
 
 
@@ -215,7 +215,7 @@ def is_local_dns_query(flow: ObservedFlow) -> bool:
 
 
 def intent_of(plan: Plan) -> PolicyPlan:
-    """Return the plan's policy intent, or an empty one."""
+    """Return the `policy` section of the plan (its roles and allowed flows), or an empty one if there is none."""
     return plan.policy or PolicyPlan()
 
 
@@ -245,7 +245,7 @@ def database_pods(plan: Plan, policies: Policies) -> list[PolicyEndpoint]:
 
 
 def database_endpoints(plan: Plan, policies: Policies, region: str) -> list[Endpoint]:
-    """Return a region's database pods as selectors see them, or the planned pod if it has none."""
+    """Return a region's database pods as endpoints for policy evaluation, or one planned pod if it has none."""
     planned = planned_pod(plan, region)
     pods = [
         replace(

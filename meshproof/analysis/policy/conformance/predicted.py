@@ -146,12 +146,12 @@ class PolicyPredictor:
         return frozenset(gap.region for gap in self._policies.gaps_in("objects", "endpoints", "namespaces"))
 
     def _endpoint(self, participant: Participant) -> Endpoint:
-        """Return the endpoint. The DNS cluster IP, which clusters may share, resolves to a backend pod."""
+        """Return the policy endpoint of a probe's source or target. A DNS ClusterIP resolves to one of its pods."""
         dns = self._dns.get(participant.region) if participant.kind is PeerKind.DNS else None
         return dns or self._by_address[participant.address]
 
     def _backends(self, participant: Participant, port: int) -> Iterator[tuple[Endpoint, int]]:
-        """Yield each possible (backend, port). An API server may run on a node or outside the cluster."""
+        """Yield each (endpoint, port) that a probe may reach after DNAT: its target, or the possible API servers."""
         end = self._endpoint(participant)
         if participant.kind is not PeerKind.API_SERVER:
             yield end, port
@@ -181,7 +181,7 @@ class PolicyPredictor:
         return bool(self._observed.network_sets) or self._snapshot.policies != self._observed.policies
 
     def _unlisted(self, flow: ObservedFlow) -> bool:
-        """Return whether a probe's result is explained only by a network set that does not list the test pod."""
+        """Return whether a probe's result matches the prediction only if the address lists omit the test pods."""
         if not self._may_list_probes:
             return False
         with_probes, as_read = self._predict(flow), self._as_read._predict(flow)
@@ -295,7 +295,7 @@ class PolicyPredictor:
         return self._reduced[region, paths]
 
     def allowing_setting(self, flow: ObservedFlow) -> Setting | None:
-        """Return the rule that allows a flow at the database's end. Between database pods, either end can be wrong."""
+        """Return the rule that allows a flow at the database pod; None for a default, or between database pods."""
         decision = self.decide(flow)
         if decision is None or not decision.allowed or flow.between(DATABASE, DATABASE):
             return None
@@ -315,7 +315,7 @@ class PolicyPredictor:
         return True
 
     def denial_at_probe(self, flow: ObservedFlow) -> DirectionDecision | None:
-        """Return the decision that denies a blocked flow at a test pod without the database's role; or None."""
+        """Return the policy decision if a blocked flow is denied at a non-database test pod itself; otherwise None."""
         decision = self.decide(flow) if flow.result is FlowResult.BLOCKED else None
         if decision is None:
             return None
@@ -325,7 +325,7 @@ class PolicyPredictor:
         return None
 
     def denial_at_real_source(self, flow: ObservedFlow) -> str:
-        """Describe a real pod that may not send a flow that a test pod has sent for its role; "" if there is none.
+        """Describe how policy denies a test pod's flow for a real pod of the same role and region; "" if it does not.
 
         Under a default deny, the policies of `meshproof rbac` admit the test pod whether or not the role has its own.
         """
@@ -345,7 +345,7 @@ class PolicyPredictor:
 
     @cached_property
     def _workloads(self) -> list[Participant]:
-        """One of the real pods of each role that have the same namespace, account and labels."""
+        """One real pod for each combination of region, role, namespace, service account and labels."""
         workloads = {}
         for pod, role in product(self._policies.endpoints, intent_of(self.plan).roles):
             if pod.address and pod.has_role(role) and not (pod.host_network or is_probe(pod.labels)):
@@ -390,7 +390,7 @@ class PolicyPredictor:
         return ""
 
     def _listing_advice(self, flow: ObservedFlow) -> str:
-        """Return advice for a list of pod addresses. Its controller may know only a cluster's first pod CIDR."""
+        """Return advice on how to keep a policy's list of pod addresses complete, given a flow whose pod it omits."""
         further = [cidr for region in self.plan.regions for cidr in region.pod_cidrs[1:]]
         for cidr, end in product(further, (flow.source, flow.target)):
             if end.kind is PeerKind.ROLE and end.address in cidr:
@@ -398,7 +398,7 @@ class PolicyPredictor:
         return "maintain the list with a controller that follows pod labels"
 
     def difference(self, participant: Participant) -> str:
-        """Return how policy treats a database test pod differently from the real pods; "" if alike, or if it is none.
+        """Describe how policy treats a database test pod unlike the real pods; "" if alike, or for any other pod.
 
         The comparison covers the database's ports, to and from every other pod.
         """
@@ -425,7 +425,7 @@ class PolicyPredictor:
         )
 
     def _admitting_namespace(self, flow: ObservedFlow) -> str:
-        """Return a namespace from which a declared flow is allowed, if only its test pod's prevents it; or ""."""
+        """Return a namespace from which policy would allow a declared flow that it denies to the test pod; or ""."""
         source, intent = flow.source, intent_of(self.plan)
         if source.kind is not PeerKind.ROLE or source.role == DATABASE or intent.role(source.role).namespaces:
             return ""
@@ -577,7 +577,7 @@ def _with_ip_blocks(
 
 
 def _lists_peer(listed: Sequence[tuple[Endpoint, IpAddress]], probe: Participant, intent: PolicyPlan) -> bool:
-    """Return whether a pod with the role and region of a test pod is listed in the same IP family."""
+    """Return whether `listed` has an address, in the test pod's IP family, of a pod of the same role and region."""
     labels = intent.labels(probe.role, probe.region).items()
     return any(
         (pod.cluster, ip.version) == (probe.region, probe.family) and labels <= pod.labels.items() for pod, ip in listed

@@ -34,7 +34,7 @@ _ANY_HOST = IPv4Address("192.0.2.1")
 
 @dataclass(frozen=True)
 class Peers:
-    """One end of a required connection, which is denied only if it is denied for all of the endpoints.
+    """The pods or hosts at one end of a required connection. It counts as denied only if it is for all of them.
 
     Attributes:
         description: such as "database pods of us-east-1".
@@ -58,7 +58,7 @@ class Peers:
 
 @dataclass(frozen=True)
 class DeniedConnection:
-    """A required connection, with the denial of one of its flows.
+    """A connection that the database or a declared flow needs, and that the policy objects deny.
 
     Attributes:
         is_probed: False for a DNS query whose name is refused, since the probes ask for another name.
@@ -71,7 +71,7 @@ class DeniedConnection:
 
 
 class RequiredConnections:
-    """Evaluates required connections between real pods. A region without clients is given possible ones.
+    """Finds, without probes, the connections that the database or a declared flow needs and that policy denies.
 
     Attributes:
         snapshot: the policies and all these pods.
@@ -123,7 +123,7 @@ class RequiredConnections:
                 yield DeniedConnection(source, target, denials[0])
 
     def _refused_queries(self, region: str) -> Iterator[DeniedConnection]:
-        """Yield the queries for the members of each region, if Cilium's DNS rules allow none of their names."""
+        """Yield the DNS queries of a region's database pods for other database pods that Cilium's DNS rules refuse."""
         database = database_of(self.plan)
         for other, pods in grouped(sorted((pod.region, pod.name) for pod in self._members)).items():
             names = [name for pod in pods for name in database.pod_aliases(other, pod, region)]
@@ -145,7 +145,7 @@ class RequiredConnections:
     def denial(
         self, source: Peers, target: Peers, port: int, protocol: Protocol = Protocol.TCP, family: int = 4
     ) -> Denial | None:
-        """Return the first denial if policy denies every pair of endpoints. Hypothetical pods' policies are ignored."""
+        """Return the first denial if policy denies the port between all source and target endpoints; otherwise None."""
         ends = {Direction.EGRESS: source, Direction.INGRESS: target}
         directions = [direction for direction, end in ends.items() if end.kind is not PeerKind.ROLE]
         first = None
@@ -178,7 +178,7 @@ class RequiredConnections:
         return [_pods_of(DATABASE, region, [pod]) for pod in pods]
 
     def new_clients(self, region: str) -> Peers:
-        """Return a pod with the role `client` for each namespace in which a region can have one."""
+        """Return hypothetical pods with the role `client`, one for each namespace of a region that can have clients."""
         return replace(_pods_of(CLIENT, region, self._new_clients[region]), kind=PeerKind.ROLE)
 
     def new_pod(self, region: str) -> Peers:
@@ -226,7 +226,7 @@ class RequiredConnections:
         return [role for role in self._intent.roles if role.name != DATABASE]
 
     def _workloads(self, role: PolicyRole, region: str) -> list[Peers]:
-        """Group a role's pods by workload. If a role is a whole namespace, policy need not admit all of them."""
+        """Return a role's pods in a region, grouped by workload, or as one group if the role is a whole namespace."""
         if role.name == DATABASE:
             return self.database(region)
         others = (pod for pod in self._policies.endpoints if pod.region == region and pod not in self._members)
@@ -269,7 +269,7 @@ class RequiredConnections:
         return backends
 
     def _dns_denial(self, source: Peers, resolvers: Peers, port: int, protocol: Protocol) -> Denial | None:
-        """Return the denial of a DNS query. For an unknown resolver, such as Cloud DNS, all peers must be denied."""
+        """Return the denial of DNS queries to all `resolvers` or, if none is known, to every peer; or None."""
         if resolvers.endpoints:
             return self.denial(source, resolvers, port, protocol)
         example = Flow(source.endpoints[0], _host(self.plan.region(source.region).dns_address), protocol, port)
@@ -317,7 +317,7 @@ class RequiredConnections:
             )
 
     def _free_addresses(self, region: str) -> Iterator[IPv4Address]:
-        """Yield unused addresses, nearest to a database pod first: an estimated pod CIDR can be too wide."""
+        """Yield unused pod addresses of a region, those nearest to a database pod first."""
         cidrs = self.plan.region(region).pod_cidrs
         start = next((pods.endpoints[0].address for pods in self.database(region)), cidrs[0][0])
         taken = {*self._policies.transient, *(pod.address for pod in self._policies.endpoints)}
@@ -326,7 +326,7 @@ class RequiredConnections:
                 yield address
 
     def _with_new_clients(self, snapshot: PolicySnapshot) -> PolicySnapshot:
-        """Add hypothetical clients, and put non-database pods on their role's address lists, which can lag."""
+        """Return the snapshot with hypothetical clients added, and non-database pods on their role's address lists."""
         new = [self.new_clients(region) for region in self._regions]
         groups = list(new)
         for role, region in product(self._other_roles(), self._regions):
@@ -349,7 +349,7 @@ class RequiredConnections:
 
 @cached_on_facts
 def required_connections(policies: Policies, plan: Plan) -> RequiredConnections:
-    """Return one instance for all checks of the same facts."""
+    """Return the `RequiredConnections` for these policy facts and plan. It is cached, so all checks share it."""
     return RequiredConnections(plan, policies)
 
 
@@ -358,7 +358,7 @@ def _pods_of(role: str, region: str, pods: Iterable[Endpoint]) -> Peers:
 
 
 def _replica_of(peers: Peers) -> Peers:
-    """Return copies of the pods without a node, to stand for a second pod: policy ignores a pod's own traffic."""
+    """Return copies of the pods without a node, with which traffic between two replicas can be evaluated."""
     return replace(peers, endpoints=tuple(replace(pod, node="") for pod in peers.endpoints))
 
 

@@ -14,7 +14,7 @@ _Ports = set[tuple[int, int]]
 
 
 class Resets:
-    """What the probes of each target show about the sender of its resets.
+    """Tells from the policy probes whether each target's TCP resets come from a closed port or a packet filter.
 
     Attributes:
         filtered: the targets for which a filter answers denied connections with a reset. One of their ports resets a
@@ -40,7 +40,7 @@ class Resets:
         self.refusing = {target for target in refused if self._participants[target].role == DATABASE}
 
     def interpret(self, trial: FlowTrial) -> FlowTrial:
-        """Return the trial with a TCP reset reclassified, so that it passes only if the target itself sent it."""
+        """Return a probe with its TCP reset reclassified as blocked or inconclusive, unless the target sent it."""
         if (trial.protocol, trial.outcome) != ("TCP", ProbeOutcome.REFUSED):
             return trial
         if self._is_declared(trial):
@@ -66,7 +66,7 @@ class Resets:
         return replace(trial, received=False) if serving_regions and is_only_pod else _undecided(trial)
 
     def _is_declared(self, trial: FlowTrial) -> bool:
-        """Return whether a trial is of a declared flow: from a role, and without a positive control."""
+        """Return whether a probe tests a flow that must be allowed: its source has a role, and it has no control."""
         return trial.control is None and bool(self._participants[trial.source].role)
 
     def _is_refused_by_real_pod(self, trial: FlowTrial) -> bool:

@@ -56,12 +56,12 @@ class Scan:
 
     @property
     def origin(self) -> str:
-        """Where the scanning pod is, seen from the target. A port can be open to other sources only."""
+        """The scanning pod's place relative to the target: "from the same node" or "from another node"."""
         is_local = (self.source.region, self.source.node) == (self.target.region, self.target.node)
         return "from the same node" if is_local else "from another node"
 
     def flow(self, port: int, outcome: ProbeOutcome) -> ObservedFlow:
-        """Return the probe of one port."""
+        """Return one port of this scan as an `ObservedFlow` with the given outcome."""
         trial = FlowTrial(self.sweep.source, self.sweep.target, self.sweep.protocol, port, outcome)
         return ObservedFlow(self.source, self.target, trial)
 
@@ -71,7 +71,7 @@ class Scan:
 
 
 def scans_from(enforcement: Enforcement, *, database: bool) -> list[Scan]:
-    """Return the scans from database pods, or those from all other pods."""
+    """Return the port scans that database pods sent or, if `database` is false, those that all other pods sent."""
     scans, resets = [], resets_of(enforcement)
     for sweep in enforcement.sweeps:
         source, target = enforcement.participants[sweep.source], enforcement.participants[sweep.target]
@@ -81,7 +81,7 @@ def scans_from(enforcement: Enforcement, *, database: bool) -> list[Scan]:
 
 
 def scan_findings(scans: Iterable[Scan], predictor: PolicyPredictor) -> tuple[list[Finding], list[Finding]]:
-    """Return (violations, gaps). An open port is a gap if the result does not apply to the real pods."""
+    """Return (violations, gaps) for the undeclared ports that scans found open. Inconclusive scans are gaps."""
     violations: list[Finding] = []
     gaps: list[Finding] = []
     intent = intent_of(predictor.plan)
@@ -136,7 +136,7 @@ def _incomplete(scan: Scan, predictor: PolicyPredictor) -> Iterator[Finding]:
 def ingress_coverage(
     scans: Sequence[Scan], enforcement: Enforcement, predictor: PolicyPredictor
 ) -> tuple[str, list[str]]:
-    """Return the coverage of the real database pods or "", and what it omits.
+    """Return a text on how many ports of the real database pods were scanned ("" if none), and remarks on limits.
 
     An example is "all 65,535 TCP ports of 3 pods from the same node".
     """
@@ -173,7 +173,7 @@ def _describe_count(ports: int, origin: str, pods: int) -> str:
 
 
 def _denied_at_source(scan: Scan, predictor: PolicyPredictor) -> set[int]:
-    """Return the ports whose probes never left the scanning pod."""
+    """Return the scanned ports that policy denies at the scanning pod itself, so that no probe left it."""
     denied: set[int] = set()
     for first, last in predictor.port_classes:
         if predictor.denial_at_probe(scan.flow(last, ProbeOutcome.DROPPED)):

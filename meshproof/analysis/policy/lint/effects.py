@@ -44,7 +44,7 @@ _CILIUM_KINDS = (PolicyKind.CILIUM_NETWORK_POLICY, PolicyKind.CILIUM_CLUSTERWIDE
 
 @dataclass(frozen=True)
 class UnintendedEffect:
-    """The unintended effects of a policy.
+    """The likely unintended effects of a network policy: it denies all traffic in a direction, or it blocks DNS.
 
     Attributes:
         denied: directions in which all traffic is denied although the rules allow or deny only some of it.
@@ -72,7 +72,7 @@ class _AllowRule:
 
 @dataclass(frozen=True)
 class _PolicySummary:
-    """An engine-independent summary of a policy.
+    """The pods that a policy selects and the traffic that it allows and denies, in one form for all engines.
 
     Attributes:
         isolates: directions in default deny.
@@ -99,7 +99,7 @@ class _PolicySummary:
         return True
 
     def closes_egress(self, other: _PolicySummary) -> bool:
-        """Return whether this policy may deny the egress that a policy of the same tier does not allow."""
+        """Return whether this policy denies all remaining egress, in the tier of `other` and possibly for its pods."""
         closed = Direction.EGRESS in self.isolates | self.final_deny
         return closed and self.tier_order == other.tier_order and self.may_overlap(other)
 
@@ -121,7 +121,7 @@ class _PolicySummary:
 
 
 def find_unintended_effects(snapshot: PolicySnapshot, dead: Collection[tuple[str, str]]) -> Iterator[UnintendedEffect]:
-    """Yield an entry per policy with unintended effects. `dead` holds the (cluster, path) of the dead rules."""
+    """Yield the policies that unintentionally deny all traffic or DNS. `dead` has (cluster, path) of the dead rules."""
     summaries = [summary for policy in snapshot.policies for summary in _summarize(policy, snapshot, dead)]
     overlaps = OverlapIndex([required_labels(summary.subject) for summary in summaries])
     for summary in summaries:
@@ -166,7 +166,7 @@ def _summarize(policy: Policy, snapshot: PolicySnapshot, dead: Collection[tuple[
 
 
 def _selects_pods(spec: ParsedSpec) -> bool:
-    """Exclude unsatisfiable selectors and Cilium's health and ingress endpoints, which send no DNS queries."""
+    """Return whether a spec can select pods, and not only Cilium's health or ingress endpoints."""
     required = {term.key for term in spec.subject if term.operator in (LabelOperator.IN, LabelOperator.EXISTS)}
     return not find_conflict(spec.subject) and required.isdisjoint({f"{RESERVED}health", f"{RESERVED}ingress"})
 

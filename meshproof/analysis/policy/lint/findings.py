@@ -84,5 +84,5 @@ CHECKS: Mapping[str, tuple[LintLevel, str]] = {
 
 
 def create_finding(check: str, file: str, line: int, title: str, message: str) -> LintFinding:
-    """Create a finding with the severity of its rule."""
+    """Create a lint finding with the severity of the lint rule `check`. `title` names the object."""
     return LintFinding(check, CHECKS[check][0], file, line, title, message)

@@ -79,7 +79,7 @@ def _check_port(path: FieldPath, port: Mapping[str, Any]) -> Iterator[FieldIssue
 
 
 def check_tiered_policy(spec: Mapping[str, Any], kind: str, name: str) -> Iterator[FieldIssue]:
-    """Validate a `spec` whose fields have the right types."""
+    """Validate the `spec` of a ClusterNetworkPolicy or (Baseline)AdminNetworkPolicy, after its field types passed."""
     actions, limit = _KINDS[kind]
     if kind == "BaselineAdminNetworkPolicy" and name != "default":
         yield FieldIssue(("metadata", "name"), f"a cluster has one {kind}, which must be named default")

@@ -112,7 +112,7 @@ class _RedefiningLoader(yaml.SafeLoader):
 
 
 def _documents(text: str) -> Iterator[yaml.Node]:
-    """Compose with libyaml, which is much faster, and fall back to Python at the first document that it rejects."""
+    """Yield the node tree of each YAML document in a text, parsed by libyaml or, where that fails, in Python."""
     done = 0
     try:
         for node in yaml.compose_all(text, _LOADER):
@@ -172,12 +172,12 @@ def _items(
 
 
 class InventoryError(ValueError):
-    """The inventory cannot be parsed or contains no pods."""
+    """The pod list given to the linter with `--endpoints` cannot be parsed or contains no pods."""
 
 
 @dataclass(frozen=True)
 class PodInventory:
-    """Pods and their inherited labels, keyed as in `PolicySnapshot`. The cluster name is "", as it is for manifests."""
+    """The pods, and the labels of their namespaces and service accounts, against which manifests are linted."""
 
     endpoints: tuple[Endpoint, ...] = ()
     namespaces: Mapping[tuple[str, str], Mapping[str, str]] = field(default_factory=dict)

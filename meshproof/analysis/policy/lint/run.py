@@ -309,7 +309,7 @@ def _effect_findings(effect: UnintendedEffect, manifest: PolicyManifest) -> Iter
 
 
 def _missing_rules_remedy(effect: UnintendedEffect) -> str:
-    """Name the rules that are still missing once the selectors are fixed."""
+    """Return advice on the rules that a policy which denies all traffic may still lack once its selectors are fixed."""
     if Direction.EGRESS in effect.denied and effect.dns_rule_missing:
         remedy = (
             "Fixing the rules is not enough: add a rule for DNS (UDP and TCP 53 to kube-dns), and rules for "
@@ -329,7 +329,7 @@ def _to_finding(manifest: PolicyManifest, issue: FieldIssue) -> LintFinding:
 
 
 def expand_cluster_names(snapshot: PolicySnapshot) -> Iterator[tuple[PolicySnapshot, set[tuple[str, str]]]]:
-    """Yield a copy of the snapshot for each cluster name that a selector requires, or the snapshot itself if none does.
+    """Yield the snapshot once per Cilium cluster name that a policy selects, as if applied there; as it is if none.
 
     Each comes with the (cluster, path) of the specs that target another cluster and are expected to select nothing.
     """
@@ -351,7 +351,7 @@ def expand_cluster_names(snapshot: PolicySnapshot) -> Iterator[tuple[PolicySnaps
 
 
 def suggest_selector(rule: Mapping[str, Any], namespace: str) -> str:
-    """Suggest `||` for conflicting values or a namespaceSelector for another namespace; "" for other mistakes.
+    """Return a correction for an unsatisfiable Calico rule selector, with `||` or a namespaceSelector; "" if none.
 
     `rule` is the rule as in the manifest, and `namespace` is "" for a global policy.
     """

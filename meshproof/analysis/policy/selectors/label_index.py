@@ -33,7 +33,7 @@ RequiredLabels: TypeAlias = Mapping[str, frozenset[str]]
 
 
 class LabelIndex:
-    """An index of label sets. Bit N of a result refers to the Nth object."""
+    """An index that finds the objects whose labels match a Calico selector. Bit N of a result is the Nth object."""
 
     def __init__(self, objects: Sequence[Labels]) -> None:
         self.universe = (1 << len(objects)) - 1
@@ -103,7 +103,7 @@ def bit_positions(members: int) -> Iterator[int]:
 
 
 class OverlapIndex:
-    """An index of selectors by required labels. Bit N of a result refers to the Nth selector."""
+    """An index that finds the selectors which may match the same object. Bit N of a result is the Nth selector."""
 
     def __init__(self, required: Sequence[RequiredLabels]) -> None:
         self._universe = (1 << len(required)) - 1

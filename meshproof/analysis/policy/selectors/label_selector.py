@@ -49,7 +49,7 @@ class LabelRequirement:
 
     @property
     def negation(self) -> LabelRequirement:
-        """The logical complement."""
+        """The requirement that matches exactly the labels that this one does not."""
         return LabelRequirement(self.key, _OPPOSITES[self.operator], self.values)
 
     def __str__(self) -> str:
@@ -64,12 +64,12 @@ Selector: TypeAlias = tuple[LabelRequirement, ...]
 
 
 def equals(key: str, *values: str) -> LabelRequirement:
-    """Require a label to have one of the values."""
+    """Return a selector requirement that the label `key` has one of the values."""
     return LabelRequirement(key, LabelOperator.IN, frozenset(values))
 
 
 def exists(key: str) -> LabelRequirement:
-    """Require a label to be present."""
+    """Return a selector requirement that the label `key` is present."""
     return LabelRequirement(key, LabelOperator.EXISTS)
 
 
@@ -98,7 +98,7 @@ def matches(selector: Selector, labels: Mapping[str, str]) -> bool:
 
 
 def find_conflict(selector: Selector) -> str:
-    """Explain why a selector is unsatisfiable, or return "". Keys are independent, so the per-key check is exact."""
+    """Explain why no set of labels can match a selector; return "" if some can."""
     for key in dict.fromkeys(requirement.key for requirement in selector):
         same_key = [requirement for requirement in selector if requirement.key == key]
         by_operator = {operator: [term for term in same_key if term.operator is operator] for operator in LabelOperator}

@@ -55,12 +55,12 @@ Literals: TypeAlias = frozenset[Selector]
 
 
 class UndecidedError(Exception):
-    """The search exceeded a limit."""
+    """The search for labels that satisfy a selector exceeded its limit, so satisfiability is unknown."""
 
 
 @dataclass(frozen=True)
 class Solution:
-    """Values that satisfy a condition. Keys that are not listed are absent or, if numeric, unconstrained.
+    """The labels and numbers that satisfy a selector. A label that is not listed is absent; a number, unconstrained.
 
     Attributes:
         labels: one value for each label that has to be present.
@@ -72,7 +72,7 @@ class Solution:
 
 
 def solve(*conditions: Selector) -> Solution | None:
-    """Return values that satisfy all conditions, or None if there are none.
+    """Return labels and numbers that satisfy all the selectors, or None if there are none.
 
     Raises:
         UndecidedError: the search exceeded `MAX_BRANCHES` or `MAX_STATES`.
@@ -90,7 +90,7 @@ def solve(*conditions: Selector) -> Solution | None:
 
 
 def satisfiable(selector: Selector) -> bool | None:
-    """Return whether any label set matches; None if undecided."""
+    """Return whether any set of labels matches a Calico selector; None if the search exceeded its limit."""
     try:
         return _search((selector,)) is not None
     except UndecidedError:
@@ -119,12 +119,12 @@ def of_objects(selector: Selector, *, network_sets: bool = True) -> Selector:
 
 @lru_cache(maxsize=65536)
 def satisfiable_by_objects(selector: Selector) -> bool | None:
-    """Return whether a pod, network set or host endpoint can match; None if undecided."""
+    """Return whether any pod, network set or host endpoint could match a Calico selector; None if undecided."""
     return satisfiable(of_objects(selector))
 
 
 def satisfiable_by_subjects(selector: Selector) -> bool | None:
-    """Return whether a pod or host endpoint, which a policy can apply to, can match; None if undecided."""
+    """Return whether any pod or host endpoint could match a Calico policy's selector; None if undecided."""
     return satisfiable(of_objects(selector, network_sets=False))
 
 
@@ -134,7 +134,7 @@ def selector_keys(selector: Selector) -> set[str]:
 
 
 def _search(conditions: Sequence[Selector]) -> dict[str, Literals] | None:
-    """Find consistent literals, by key, that imply all conditions: DPLL search with unit propagation."""
+    """Return compatible label tests, by key, that together imply all conditions; None if there are none (DPLL)."""
     stack: list[tuple[Sequence[Selector], dict[str, Literals]]] = [(conditions, {})]
     for _ in range(MAX_BRANCHES):
         if not stack:
@@ -153,7 +153,7 @@ def _search(conditions: Sequence[Selector]) -> dict[str, Literals] | None:
 
 
 def _propagate(pending: Sequence[Selector], assignment: dict[str, Literals]) -> list[Or] | None:
-    """Add the literals that `pending` forces to `assignment`. Return the open disjunctions, or None on a conflict."""
+    """Add the label tests that `pending` forces to `assignment`. Return the undecided ORs, or None on a conflict."""
     clauses: list[Or] = []
     queue = deque(pending)
     while queue:
@@ -202,14 +202,14 @@ def push_negation(term: Selector) -> Selector:
 
 @lru_cache(maxsize=65536)
 def _is_consistent(key: str, literals: Literals) -> bool:
-    """Return whether the literals of one key are satisfiable together."""
+    """Return whether some value of one key, or its absence, passes all the tests in `literals`."""
     if (numbers := _numbers(literals)) is not None:
         return bool(numbers)
     return all(literal.matches({}) for literal in literals) or _find_value(key, literals) is not None
 
 
 def _numbers(literals: Literals) -> IntervalSet | None:
-    """Return the values that satisfy all literals of a numeric key; None if the key is a label."""
+    """Return the numbers that pass all tests of a numeric key, such as a port; None if the key is a label."""
     remaining = _ALL_NUMBERS
     for literal in literals:
         match literal:
@@ -300,6 +300,6 @@ def _shortest_accepted(automata: Sequence[_Automaton]) -> str | None:
 
 @lru_cache(maxsize=4096)
 def _overlap(text: str, matched: int, char: str) -> int:
-    """Return the longest prefix of `text` that is matched after one more character, as a length (KMP transition)."""
+    """Return how long a prefix of `text` is matched after `char` follows `matched` matching characters (KMP step)."""
     consumed = text[:matched] + char
     return next(length for length in range(min(len(consumed), len(text)), -1, -1) if consumed.endswith(text[:length]))

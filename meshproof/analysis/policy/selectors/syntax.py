@@ -77,12 +77,12 @@ class Selector:
 
     @cached_property
     def matches(self) -> Predicate:
-        """The compiled predicate over a label set."""
+        """A function that returns whether a mapping of labels matches this selector."""
         return _compile(self)
 
     @cached_property
     def canonical(self) -> str:
-        """Calico's canonical form: double quotes, sorted sets, every group in parentheses."""
+        """The selector as text in Calico's canonical form: double quotes, sorted sets, every group in parentheses."""
         return _canonical(self)
 
     def map_leaves(self, transform: Callable[[Selector], Selector]) -> Selector:
@@ -92,7 +92,7 @@ class Selector:
 
 @dataclass(frozen=True)
 class All(Selector):
-    """`all()`: everything."""
+    """Calico's selector `all()`, which matches everything."""
 
 
 @dataclass(frozen=True)
@@ -120,7 +120,7 @@ class Comparison(LabelTest):
 
 
 class Equal(Comparison):
-    """`key == "text"`."""
+    """The selector `key == "text"`: the label has this value."""
 
 
 class NotEqual(Comparison):
@@ -128,15 +128,15 @@ class NotEqual(Comparison):
 
 
 class Contains(Comparison):
-    """`key contains "text"`."""
+    """The selector `key contains "text"`: the label's value has this substring."""
 
 
 class StartsWith(Comparison):
-    """`key starts with "text"`."""
+    """The selector `key starts with "text"`: the label's value has this prefix."""
 
 
 class EndsWith(Comparison):
-    """`key ends with "text"`."""
+    """The selector `key ends with "text"`: the label's value has this suffix."""
 
 
 @dataclass(frozen=True)
@@ -163,7 +163,7 @@ class Within(LabelTest):
 
 @dataclass(frozen=True)
 class Not(Selector):
-    """`!term`."""
+    """The selector `!term`, which matches if `term` does not."""
 
     term: Selector
 
@@ -184,11 +184,11 @@ class Group(Selector):
 
 
 class And(Group):
-    """`a && b`."""
+    """The selector `a && b`, which matches if all its terms do."""
 
 
 class Or(Group):
-    """`a || b`."""
+    """The selector `a || b`, which matches if any of its terms does."""
 
 
 _OPERATORS = {
@@ -278,7 +278,7 @@ def leaves(selector: Selector) -> Iterator[Selector]:
 
 
 def conjuncts(selector: Selector) -> list[Selector]:
-    """Flatten nested conjunctions into their terms."""
+    """Return the terms that a selector joins with `&&`, at any depth; the selector itself if it is no conjunction."""
     return [part for term in selector.terms for part in conjuncts(term)] if isinstance(selector, And) else [selector]
 
 
@@ -366,7 +366,7 @@ class _SelectorBuilder(Transformer):  # type: ignore[type-arg]
         return And(terms)
 
     def negation(self, *parts: Any) -> Selector:
-        """Cancel pairs of `!`, as Calico's parser does."""
+        """Return the selector after a run of `!`, negated if their number is odd, as Calico's parser does."""
         *bangs, term = parts
         selector: Selector = term
         return Not(selector) if len(bangs) % 2 else selector

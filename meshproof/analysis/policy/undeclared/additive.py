@@ -39,7 +39,7 @@ _NODES = In(KIND, frozenset({flows.HOST, flows.NODE}))
 def kubernetes_chains(
     snapshot: PolicySnapshot, engine: KubernetesEngine, pod: Endpoint, direction: Direction
 ) -> Iterator[RuleChain]:
-    """Yield a pod's chains for the Admin tier, NetworkPolicy and the Baseline tier."""
+    """Yield the rule lists that apply to a pod, in evaluation order: Admin tier, NetworkPolicy, Baseline tier."""
     translator = _Translator(snapshot, pod, ALL_FLOWS)
     applied = engine.index.effective_rules(pod, direction)
     yield translator.chain(engine.cluster_policies.rules(ADMIN, pod, direction))
@@ -50,7 +50,7 @@ def kubernetes_chains(
 def cilium_chains(
     snapshot: PolicySnapshot, engine: CiliumEngine, pod: Endpoint, direction: Direction
 ) -> Iterator[RuleChain]:
-    """Yield a pod's chains for the Admin tier, the deny rules, the allow rules and the Baseline tier."""
+    """Yield the rule lists that Cilium applies to a pod, in order: Admin tier, deny, allow, Baseline tier, default."""
     options = snapshot.options_of(pod.cluster)
     local = Equal(flows.CLUSTER, engine.index.identities.cluster_name(pod.cluster))
     external = _WORLD if options.meshed else any_of(_WORLD, all_of(_PODS, none_of(local)))
@@ -67,7 +67,7 @@ def cilium_chains(
 
 @dataclass(frozen=True)
 class _Translator:
-    """Translates a pod's rules to flow sets. A CIDR can match the peers `by_cidr`; `external` ones have no identity."""
+    """Translates a pod's Kubernetes or Cilium rules to conditions on flows. CIDRs match only the peers `by_cidr`."""
 
     snapshot: PolicySnapshot
     pod: Endpoint
@@ -130,7 +130,7 @@ class _Translator:
         }.get(name, Equal(KIND, name))
 
     def _with_visible_label(self, key: str) -> Selector:
-        """Match the pods whose identity can have a label. A cluster without known settings is like the local one."""
+        """Return a condition for the peers whose identity can include a label key, by their cluster's settings."""
         identities = identity.Identities(self.snapshot)
         locally = identities.is_visible(key, self.pod.cluster)
         differing = (

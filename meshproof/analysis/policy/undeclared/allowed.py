@@ -24,7 +24,7 @@ from meshproof.analysis.policy.undeclared.flows import RuleChain
 
 
 def build_chains(evaluator: Evaluator, pod: Endpoint, direction: Direction) -> tuple[RuleChain, ...]:
-    """Return the chains of a pod in one direction; none for a hostNetwork pod, or without enforcement."""
+    """Return a pod's ordered policy rule lists for one direction; none if it has hostNetwork or no enforcement."""
     snapshot, engine = evaluator.snapshot, evaluator.engine
     if pod.kind is not EndpointKind.POD or why_unenforced(snapshot, pod):
         return ()
@@ -38,7 +38,7 @@ def build_chains(evaluator: Evaluator, pod: Endpoint, direction: Direction) -> t
 def describe_unmodelled(
     evaluator: Evaluator, pod: Endpoint, direction: Direction, chains: tuple[RuleChain, ...]
 ) -> Iterator[str]:
-    """Describe each kind, field or value that `chains` omit and that may affect the pod."""
+    """Describe each policy kind, field or setting that may affect a pod, but that its rule lists (`chains`) omit."""
     snapshot, engine = evaluator.snapshot, evaluator.engine
     yield from (f"{policy} {policy.reason}" for policy in unmodelled_policies(snapshot, pod, direction))
     if not isinstance(engine, CalicoEngine):
@@ -64,7 +64,7 @@ def describe_unmodelled(
 
 
 def describe_rejected(snapshot: PolicySnapshot, pod: Endpoint, direction: Direction) -> Iterator[str]:
-    """Describe a pod's rejected policies. An agent keeps the last version that it accepted, which cannot be read."""
+    """Describe each policy for a pod that the CNI rejected, and of which an earlier version may still be in force."""
     for policy in snapshot.rejected:
         if policy.cluster == pod.cluster and _may_apply(snapshot, policy, pod, direction):
             yield f"{policy.path} was rejected, and an earlier version may be in force: {policy.rejection}"

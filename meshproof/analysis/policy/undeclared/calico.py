@@ -44,7 +44,7 @@ _VXLAN = RuleMatch(
 def calico_chains(
     snapshot: PolicySnapshot, view: ClusterView, pod: Endpoint, direction: Direction
 ) -> Iterator[RuleChain]:
-    """Yield a chain for each tier that applies to a pod. Host endpoint policies are ignored."""
+    """Yield the ordered rule list of each Calico tier that applies to a pod. Host endpoint policies are ignored."""
     member = view.position_of(pod)
     if member is None:
         return
@@ -59,7 +59,7 @@ def calico_chains(
 
 
 def _in_any_order(policies: list[list[RuleMatch]]) -> list[RuleMatch]:
-    """Merge the rules of tied policies: the most permissive result decides under `TIE`, and otherwise the least."""
+    """Merge the rules of policies with equal order: the most permissive wins if `TIE` holds, else the strictest."""
     matches = [match for rules in policies for match in rules]
     if sum(map(bool, policies)) < 2 or len({match.action for match in matches}) < 2:
         return matches
@@ -97,7 +97,7 @@ class _Translator:
         )
 
     def _selected_pod(self, side: EntityRule, port: str) -> Iterator[Selector]:
-        """Yield the conditions on the selected pod. Without an IPv6 address, it could get any."""
+        """Yield the conditions that a rule's source or destination puts on the pod to which the policy applies."""
         members, select = self.view.resources_at(self.pod.address), self.view.index.select
         yield constant(side.selector.included is None or members & select(side.selector.included))
         yield constant(side.selector.excluded is None or not members & select(side.selector.excluded))
@@ -138,7 +138,7 @@ class _Translator:
         return Has(flows.CLUSTER) if self.snapshot.options.federation else self._local
 
     def _selected(self, selector: Selector, *, by_domain: bool = False) -> Selector:
-        """Match pods by label, and network sets and host endpoints by address."""
+        """Return a condition for the peers that a selector matches: pods by label, all others by address."""
         known = [self.view.resources[number] for number in bit_positions(self.view.index.select(selector))]
         sets = [peer for peer in known if isinstance(peer, NetworkSet)]
         return any_of(
@@ -149,7 +149,7 @@ class _Translator:
         )
 
     def _named_port(self, name: str, port: str, side: EntityRule) -> Selector:
-        """Resolve a port name on the selected endpoints; network sets have no named ports."""
+        """Return a condition for the flows on a named port of the pods and host endpoints that `side` selects."""
         selector = side.selector.included or ALL_FLOWS
         known = [self.view.resources[number] for number in bit_positions(self.view.index.select(selector))]
         on_pods = flows.peer_port(name, (peer for peer in known if isinstance(peer, Endpoint)), port)
@@ -166,7 +166,7 @@ class _Translator:
         )
 
     def _backends(self, name: tuple[str, str], port: str, action: CalicoAction) -> Selector:
-        """Match the current backends of a Service and the pods that its selector would add."""
+        """Return a condition for the flows with a Service's current backends, or with pods that it would select."""
         service = self.view.service(name)
         if service is None or not (service.selector or service.backends):
             return flows.unresolved(action)

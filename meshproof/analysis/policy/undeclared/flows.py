@@ -68,7 +68,7 @@ class RuleChain:
 
 
 def allowed_by_rule(chains: Iterable[RuleChain]) -> dict[str, Selector]:
-    """Return the flows that each Allow rule and `DEFAULT_ALLOW` admit. Their union is the exact allowed set.
+    """Map each Allow rule's name, and `DEFAULT_ALLOW`, to the flows that it admits. No other flow is allowed.
 
     An earlier Allow is not subtracted from a later one: both have to be corrected to close a flow that both match.
     """
@@ -147,12 +147,12 @@ def namespace_label(key: str) -> str:
 
 
 def unresolved(action: CalicoAction) -> Selector:
-    """Return the condition under which an unresolved reference matches in a rule with this action."""
+    """Return the condition for a rule's unresolved peer: under `UNRESOLVED`, Deny rules miss it and others match it."""
     return Not(UNRESOLVED) if action is CalicoAction.DENY else UNRESOLVED
 
 
 def own_port(name: str, pod: Endpoint, key: str = PORT) -> Selector:
-    """Match flows on a named port of the selected pod."""
+    """Match flows on a named container port of `pod`, the pod to which the policy applies."""
     return any_of(
         *(
             all_of(with_protocol(protocol), among(key, [port]))

@@ -56,7 +56,7 @@ _SENDABLE = all_of(
 
 @dataclass(frozen=True)
 class ExcessFlows:
-    """Flows that one rule allows and the intent does not list.
+    """The flows of a database pod that one policy rule allows and that `policy.allow` does not declare.
 
     Attributes:
         pod: the first database pod of its cluster that has them.
@@ -90,7 +90,7 @@ class UndeclaredFlowsGap:
 
 @dataclass(frozen=True)
 class UndeclaredFlows:
-    """The undeclared flows. If both fields are empty, the policies allow nothing beyond the intent."""
+    """The database flows that policies allow beyond `policy.allow`, and the reasons why that list may be inexact."""
 
     excess: tuple[ExcessFlows, ...] = ()
     unknown: tuple[UndeclaredFlowsGap, ...] = ()
@@ -260,7 +260,7 @@ def _dns(plan: Plan, snapshot: PolicySnapshot, cluster: str) -> Selector:
 def choose_probe_flow(
     plan: Plan, snapshot: PolicySnapshot, excess: ExcessFlows, test_pod: Endpoint, vantage_points: Sequence[Endpoint]
 ) -> Flow | None:
-    """Return a flow of the excess between a test pod and a vantage point, or None if there is none.
+    """Return a flow between the test pod and a vantage point that can confirm the undeclared flows `excess`, or None.
 
     Args:
         plan: external hosts are contacted only on the port in `plan.egress`.
@@ -293,7 +293,7 @@ def choose_probe_flow(
 def labels_to_probe(
     plan: Plan, snapshot: PolicySnapshot, excess: ExcessFlows, namespace: str
 ) -> tuple[str, dict[str, str]] | None:
-    """Return the region and labels with which a new pod (default service account) can probe `excess`; or None."""
+    """Return the region and labels with which a new pod can probe the undeclared flows `excess`; or None."""
     keys = selector_keys(excess.flows)
     fixed = {flows.NAMESPACE: namespace, flows.ACCOUNT: "default"}
     absent = [*flows.PORT_NAME.values(), *(key for key in keys if key.startswith(flows.ACCOUNT_LABEL))]

@@ -54,7 +54,7 @@ _MAX_LISTED = 6
 
 
 class PeerClasses:
-    """Equivalence classes of peers, as conditions. In each method, `keys` are the attributes that the query tests.
+    """Groups a pod's possible peers into classes that policies treat alike. `keys` are the attributes that they test.
 
     An address in use belongs to its current pod. A new pod can get any free address of its cluster's pod CIDR.
 
@@ -74,7 +74,7 @@ class PeerClasses:
         self._ipv6_pods = dual_stack_set(region.ipv6_pod_cidr for region in plan.regions if region.ipv6_pod_cidr)
 
     def classes(self, keys: Collection[str], local_region: str) -> Iterator[Selector]:
-        """Yield all classes of peers. Existing and local peers come first, since they make better witnesses."""
+        """Yield a condition for each class of possible peers: existing pods, local first, then new pods and hosts."""
         yield from self.existing(sorted(self.pods, key=lambda pod: pod.cluster != local_region), keys)
         regions = sorted(self._plan.regions, key=lambda region: region.name != local_region)
         yield from (all_of(self.hypothetical(region.name, keys), flows.IPV4) for region in regions)
@@ -93,7 +93,7 @@ class PeerClasses:
             yield all_of(_ANY_POD, Has(flows.CLUSTER), NotIn(flows.CLUSTER, planned))
 
     def existing(self, endpoints: Iterable[Endpoint], keys: Collection[str]) -> Iterator[Selector]:
-        """Yield a class for each group of endpoints that agree in `keys`."""
+        """Yield a condition for each group of the endpoints that have the same values of the attributes `keys`."""
         tested = sorted({KIND, flows.CLUSTER, flows.NAME, flows.API_SERVER, *_pod_keys(keys)})
         groups: defaultdict[tuple[str | None, ...], list[IpAddress]] = defaultdict(list)
         for endpoint in endpoints:
@@ -139,7 +139,7 @@ class PeerClasses:
 
 
 def with_attributes(values: Mapping[str, str | None], keys: Iterable[str]) -> Selector:
-    """Require each attribute in `keys` to have the given value, or to be absent if none is given."""
+    """Return a condition that each peer attribute in `keys` has its value in `values`, or is absent if it has none."""
     return all_of(*(Not(Has(key)) if (value := values.get(key)) is None else Equal(key, value) for key in sorted(keys)))
 
 
@@ -149,7 +149,7 @@ def _pod_keys(keys: Iterable[str]) -> list[str]:
 
 @dataclass(frozen=True)
 class Witness:
-    """A flow between a selected pod and a peer.
+    """One concrete example of a set of flows between a pod and a peer.
 
     Attributes:
         peer: the peer's attributes (see `flows`) that the flow depends on.
@@ -203,7 +203,7 @@ class Witness:
 
 
 def find_witness(flow_set: Selector, peers: Iterable[Selector], ports: Sequence[int] = ()) -> Witness | None:
-    """Return a flow of the set for the first peer class that has one, preferring TCP and `ports`.
+    """Return an example flow of `flow_set` with the first of `peers` that has one, preferably TCP on `ports`; or None.
 
     Raises:
         UndecidedError: the solver's limits were exceeded.

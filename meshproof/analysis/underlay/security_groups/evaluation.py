@@ -109,7 +109,7 @@ class AttachedGroups:
         return chain.from_iterable(group.rules for group in self.groups)
 
     def decide(self, traffic: FlowSet) -> list[RuleDecision]:
-        """Partition the flows by the rule that decides them."""
+        """Split `traffic` into sets of flows, each with the security group rule that allows or denies it."""
         return decide(self.groups, traffic)
 
 
@@ -135,7 +135,7 @@ def flows_of(rule: SecurityRule) -> FlowSet:
 
 
 def decide(groups: Sequence[SecurityGroup], traffic: FlowSet) -> list[RuleDecision]:
-    """Partition the flows into disjoint sets by the rule that decides them."""
+    """Split `traffic` into disjoint sets of flows, each with the security group rule that allows or denies it."""
     decisions, passed = [], [RuleDecision(traffic, True, None)]
     for rules in _chains(groups):
         decided = [decision for previous in passed for decision in _first_match(rules, previous.flows)]
@@ -166,7 +166,7 @@ def _first_match(rules: Sequence[SecurityRule], traffic: FlowSet) -> Iterator[Ru
 
 
 def expected_instances(region: RegionPlan, inventory: Inventory) -> int:
-    """Return `node_count`, less those of the planned nodes that are absent: their instances may be gone."""
+    """Return how many cloud instances a region must have: its planned `node_count`, less the absent nodes."""
     present = sum(node.region == region.name for node in inventory.running_nodes)
     if present and not region.max_node_count:  # the cluster may have shrunk
         return min(region.node_count, present)
@@ -210,7 +210,7 @@ def group_attachments(
 
 
 def tunnel_ingress(plan: Plan) -> list[RequiredIngress]:
-    """Require the planned tunnel protocol from all node CIDRs."""
+    """Return the tunnel traffic that each region must admit from all node CIDRs; [] without encapsulation."""
     if plan.encapsulation is Encapsulation.NONE:
         return []
     port = plan.tunnel_port
@@ -220,7 +220,7 @@ def tunnel_ingress(plan: Plan) -> list[RequiredIngress]:
 
 
 def encryption_ingress(plan: Plan) -> list[RequiredIngress]:
-    """Require WireGuard or ESP from all node CIDRs. Before 1.18, Cilium sends ESP inside its tunnel, if it has one."""
+    """Return the traffic that each region must admit from all node CIDRs: WireGuard, or else ESP and any tunnel."""
     nodes, port = plan.node_cidrs, plan.wireguard_port
     if plan.cni_settings.encryption is Encryption.WIREGUARD:
         return [RequiredIngress(region.name, "WireGuard", flows(nodes, UDP, (port, port))) for region in plan.regions]
@@ -228,7 +228,7 @@ def encryption_ingress(plan: Plan) -> list[RequiredIngress]:
 
 
 def pod_ingress(plan: Plan) -> list[RequiredIngress]:
-    """Require TCP and UDP from all pod CIDRs, or only SQL and RPC if `underlay.probe_traffic` is off."""
+    """Return what each region must admit from pod CIDRs: TCP and UDP, or only SQL and RPC without `probe_traffic`."""
     pods = plan.pod_cidrs
     needed = union(flows(pods, protocol, (1, 65535)) for protocol in (TCP, UDP))
     if not plan.underlay.admits_probes:
@@ -238,7 +238,7 @@ def pod_ingress(plan: Plan) -> list[RequiredIngress]:
 
 
 def icmp_ingress(plan: Plan, purpose: str, detail: Interval) -> list[RequiredIngress]:
-    """Require an ICMP type and code (see `icmp_detail`) from remote node CIDRs."""
+    """Return, for each region, the ICMP type and code (`detail`) that it must admit from remote node CIDRs."""
     return [
         RequiredIngress(
             region.name,
@@ -250,7 +250,7 @@ def icmp_ingress(plan: Plan, purpose: str, detail: Interval) -> list[RequiredIng
 
 
 def port_ingress(plan: Plan, port_plan: PortPlan, *, cross_region: bool) -> list[RequiredIngress]:
-    """Require the planned TCP ports, from remote node CIDRs if `cross_region`, else from the local one."""
+    """Return the TCP ports that each region must admit: from remote nodes if `cross_region`, else from its own."""
     required: dict[tuple[str, PortRole], FlowSet] = {}
     for source, target, role, port in sorted(
         {
@@ -268,7 +268,7 @@ def port_ingress(plan: Plan, port_plan: PortPlan, *, cross_region: bool) -> list
 
 
 def local_bgp_ingress(plan: Plan) -> list[RequiredIngress]:
-    """Require BGP from the local node CIDR in each region that has an ASN."""
+    """Return the BGP traffic that each region with an ASN must admit from its own node CIDRs."""
     return [
         RequiredIngress(
             region.name, _ROLE_NAMES[PortRole.BGP], flows(region.node_cidrs, TCP, (port, port)), PortRole.BGP
@@ -306,7 +306,7 @@ def _rule_names(decisions: Iterable[RuleDecision]) -> str:
 
 
 def _denial_cause(attached: AttachedGroups, ingress: RequiredIngress, denied: Sequence[RuleDecision]) -> str | None:
-    """Recognize common mistakes: port 4 for protocol 4, a narrow source, another tunnel's port, a deny rule."""
+    """Name the likely security group mistake that denies required traffic, such as a narrow source; or None."""
     allowing = [rule for rule in attached.rules if rule.allow]
     kinds = {(box.protocols[0], box.details) for box in ingress.flows.boxes}
     for rule in allowing:
@@ -351,7 +351,7 @@ def forbidden_flows(plan: Plan, port_plan: PortPlan) -> list[tuple[str, FlowSet]
 
 
 def may_allow_unauthorized(plan: Plan, rule: SecurityRule) -> bool:
-    """Return whether the rule's sources outside the plan can be treated as unauthorized.
+    """Return whether a rule's unplanned sources count as unauthorized, rather than as possible administrators.
 
     If the plan lists no administrators, a narrow source may belong to one, so only a wide source qualifies.
     """

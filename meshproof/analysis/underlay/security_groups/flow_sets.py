@@ -31,7 +31,7 @@ _CODES = 256
 
 @dataclass(frozen=True)
 class FlowBox:
-    """The Cartesian product of a source, a protocol and a detail interval.
+    """The flows in a range of source addresses, a range of IP protocols, and a range of ports or ICMP types.
 
     The detail is the destination port for TCP and UDP, and `256 * type + code` for ICMP. Other protocols use the full
     interval.
@@ -43,7 +43,7 @@ class FlowBox:
 
     @property
     def intervals(self) -> tuple[Interval, Interval, Interval]:
-        """The intervals in field order."""
+        """The box's (sources, protocols, details) intervals."""
         return self.sources, self.protocols, self.details
 
     def intersection(self, other: FlowBox) -> FlowBox | None:
@@ -69,7 +69,7 @@ class FlowBox:
 
 @dataclass(frozen=True)
 class FlowSet:
-    """A set of flows, stored as disjoint boxes."""
+    """A set of flows (source address, IP protocol, port or ICMP type), stored as disjoint `FlowBox` ranges."""
 
     boxes: tuple[FlowBox, ...] = ()
 
