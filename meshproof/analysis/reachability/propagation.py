@@ -12,13 +12,18 @@ from meshproof.model.verdict import Finding
 
 _STALE_NODE = "kube-proxy or its replacement has stopped following the API on this node"
 _STALE_SERVER = "it has stopped following the API, and will keep the old address of the next database pod that restarts"
-_STALE_CLUSTER = "none of them follows the API, or kube-controller-manager no longer writes EndpointSlices"
+_NO_ENDPOINT_SLICES = "kube-controller-manager no longer writes EndpointSlices"
+_STALE_NODES = f"kube-proxy or its replacement is missing or has stopped on every node, or {_NO_ENDPOINT_SLICES}"
+_STALE_SERVERS = f"no DNS pod follows the API, or {_NO_ENDPOINT_SLICES}"
 _STALE_CONTROLLER = "it has stopped, or its writes are refused; Services then keep the addresses of old pods"
 
 _CHECK_CONTROLLER = NextCheck("Read its log, and check that it renews its Lease in kube-system.")
 _CHECK_NODE = NextCheck("Read the log of kube-proxy or its replacement on that node.")
 _CHECK_SERVER = NextCheck("Read the pod's log, and check its access to the API server.")
-_CHECK_CLUSTER = NextCheck("Read the log of one of them, and that of kube-controller-manager.")
+_CHECK_NODES = NextCheck(
+    "Check that the DaemonSet of kube-proxy or its replacement exists. Read its log, and kube-controller-manager's."
+)
+_CHECK_SERVERS = NextCheck("Read the log of a DNS pod, and that of kube-controller-manager.")
 
 _STALE_RECORDS = ("NET-DNS-006", "NET-DNS-007", "NET-DNS-009", "NET-DNS-011")
 """The requirements that a stale DNS server can violate. It still responds, so it explains only wrong records."""
@@ -36,10 +41,11 @@ def stale_followers(plan: Plan, results: Sequence[ServicePropagation]) -> list[F
             findings.append(Finding(subject, expected, observed, cause=_STALE_CONTROLLER, advice=_CHECK_CONTROLLER))
             continue
         if len(stale) == len(regional) > 1:
-            subject = ObjectRef(region, "all DNS pods" if stale[0].pod else "all nodes")
-            findings.append(
-                Finding(subject, expected, _describe(stale[0]), cause=_STALE_CLUSTER, advice=_CHECK_CLUSTER)
-            )
+            if stale[0].pod:
+                subject, cause, advice = ObjectRef(region, "all DNS pods"), _STALE_SERVERS, _CHECK_SERVERS
+            else:
+                subject, cause, advice = ObjectRef(region, "all nodes"), _STALE_NODES, _CHECK_NODES
+            findings.append(Finding(subject, expected, _describe(stale[0]), cause=cause, advice=advice))
             continue
         for result in stale:
             finding = Finding(_subject(result), expected, _describe(result), cause=_STALE_NODE, advice=_CHECK_NODE)
