@@ -270,10 +270,10 @@ def _container_environment() -> dict[str, str]:
 
 
 def database_engine(profile: str) -> str:
-    """Return COCKROACHDB if the user's image directory has it, else POSTGRESQL.
+    """Return COCKROACHDB if the user's image directory has it, else POSTGRESQL, as always for the operator lab.
 
     Raises:
-        ProvisionError: the directory has only some of its parts.
+        ProvisionError: the directory has only some of CockroachDB's chart and images.
     """
     if profile == KUBEADM_OPERATOR:
         return POSTGRESQL

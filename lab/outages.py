@@ -48,7 +48,7 @@ class LabRollback:
     Attributes:
         folder: the lab's directory.
         netns: the network namespace to run in; "" for the management namespace.
-        script: run with `sh -eu`.
+        script: the shell script, run with `sh -eu`.
         description: the message reported on success.
         region: the region that this step helps restore; "" if it is not specific to one.
     """
@@ -100,7 +100,10 @@ class LabOutages:
         return planners
 
     def _with_timer(self, request: OutageRequest, *, plan: Callable[[Sequence[LabRegion]], OutageSteps]) -> OutageSteps:
-        """Return the outage steps from `plan`, with a dead-man timer that runs their rollbacks after `request.ttl`."""
+        """Return the outage steps from `plan`, with a dead-man timer that runs their rollbacks after `request.ttl`.
+
+        The timer starts before the injection and is cancelled after all other rollbacks.
+        """
         steps = plan([self._topology.region(name) for name in request.regions])
         rollbacks = [rollback for rollback in steps.rollbacks if isinstance(rollback, LabRollback)]
         if not rollbacks:

@@ -37,7 +37,10 @@ def certificate_pem(
     age: timedelta = HOUR,
     remaining: timedelta = HOUR,
 ) -> bytes:
-    """Return a signed PEM certificate that is valid from `age` ago until `remaining` from now."""
+    """Return a signed PEM certificate that is valid from `age` ago until `remaining` from now.
+
+    Only the extensions BasicConstraints and KeyUsage are marked as critical.
+    """
     now = datetime.now(UTC)
     builder = x509.CertificateBuilder(issuer, subject, key.public_key(), x509.random_serial_number())
     builder = builder.not_valid_before(now - age).not_valid_after(now + remaining)

@@ -56,10 +56,10 @@ def roles(
     This is the single source for `meshproof rbac`, the preflight check and the lab's verifier account.
 
     Args:
-        fleet: its clusters are not contacted.
+        fleet: supplies the plan and the capabilities. No cluster is contacted.
         region: selects the database namespace.
         cni_namespace: where the CNI's agents run; by default `planned_cni_namespace`.
-        names: the result of `database_names`; by default, outages may hit anything in the database's namespace.
+        names: the database objects that outages may affect; by default, anything in the database's namespace.
     """
     scope = RbacScope(fleet, region, cni_namespace or planned_cni_namespace(fleet.plan), names or DatabaseNames())
     of_observers = (
@@ -71,7 +71,10 @@ def roles(
 
 
 def database_names(fleet: Fleet, cluster: Cluster) -> DatabaseNames:
-    """Return the names of the database's StatefulSets, pods and Secrets, to limit outage RBAC. Raises ApiError."""
+    """Return the names of the database's StatefulSets, pods and Secrets, to limit outage RBAC. Raises ApiError.
+
+    Only a StatefulSet's pods keep their names, so other pods cannot be named in a rule.
+    """
     if fleet.plan.database is None or not fleet.capabilities >= {Capability.DISRUPTION, Capability.DATABASE_PODS}:
         return DatabaseNames()
     pods = list_database_pods(cluster, fleet.plan.database)
@@ -87,8 +90,8 @@ def check(clusters: Clusters) -> None:
 
     Raises:
         MissingPermissions: lists the missing permissions and the remedy for each cluster.
-        ProbeError: a cluster is unreachable, its kubeconfig is unusable, or see `check_namespaces` and
-            `require_probe_traffic`.
+        ProbeError: a cluster is unreachable, its kubeconfig is unusable, a namespace is not safe or ready for the
+            run's pods, or network policy denies essential probe traffic.
     """
     errors = [
         error for _, error in clusters.each_reachable(lambda cluster: require_permissions(clusters, cluster)) if error

@@ -53,7 +53,10 @@ HTTP_PORT_CLOSED = _closed_to_clients(lambda database: database.console_port)
 
 
 def kernel_routes_are_read(fleet: Fleet) -> Verdict | None:
-    """Return a not-applicable verdict if the run can read the nodes' kernel routing tables, otherwise None."""
+    """Return a not-applicable verdict if the run can read the nodes' kernel routing tables, otherwise None.
+
+    This skips a check whose evidence is weaker than those tables.
+    """
     if reads_kernel_routes(fleet.effective_capabilities):
         return not_applicable("", "another check reads the routes of the nodes")
     return None
@@ -68,14 +71,20 @@ NEEDS_NODE_INTERFACES = not_tested(
 
 
 def native_routing_without_node_probes(fleet: Fleet) -> Verdict | None:
-    """Return a not-tested verdict if the CNI is native and the run has no node probes, otherwise None."""
+    """Return a not-tested verdict if the CNI is native and the run has no node probes, otherwise None.
+
+    Nothing then shows the nodes' datapath, because a native CNI has no configuration that meshproof reads.
+    """
     if fleet.plan.cni is Cni.NATIVE and Capability.NODE_PROBES not in fleet.effective_capabilities:
         return NEEDS_NODE_INTERFACES
     return None
 
 
 def agents_are_queried(fleet: Fleet) -> Verdict | None:
-    """Return a not-applicable verdict if the run can query the CNI's agents directly, otherwise None."""
+    """Return a not-applicable verdict if the run can query the CNI's agents directly, otherwise None.
+
+    This skips a check whose evidence is weaker than the state of the agents.
+    """
     if Capability.CNI_AGENTS in fleet.effective_capabilities:
         return not_applicable("", "another check queries the agents")
     return None

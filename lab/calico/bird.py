@@ -63,7 +63,7 @@ def query(socket_path: Path, command: str, timeout: timedelta = QUERY_TIMEOUT) -
 
 
 def _read_reply(stream: Iterable[str]) -> BirdReply:
-    """Read one reply from BIRD's control socket, up to the line whose code is followed by a space."""
+    """Read one BIRD reply, up to the line whose code is followed by a space. Continuations start with a space."""
     lines = []
     for line in stream:
         text = line.rstrip("\n")

@@ -24,7 +24,7 @@ _PASSWORD_BYTES = 18
 
 
 def create(topology: LabTopology, pki: Mapping[str, ClusterPki]) -> dict[str, list[KubeObject]]:
-    """Return each region's objects: Secrets for BGP and federation, and any RemoteClusterConfigurations."""
+    """Return by region the BGP password and token Secrets, and any Secrets and RemoteClusterConfigurations of peers."""
     password = secret(NAMESPACE, BGP_SECRET, {BGP_PASSWORD_KEY: secrets.token_urlsafe(_PASSWORD_BYTES).encode()})
     objects = {name: [password, _account_token(cluster)] for name, cluster in pki.items()}
     if topology.policy_peers is PolicyPeers.FEDERATION:

@@ -277,7 +277,7 @@ def _secret_key(password: KubeObject | None) -> SecretKeyRef | None:
 
 
 def _validate_selector(text: str) -> str:
-    """Return a Calico selector unchanged, or raise CalicoSelectorError if its syntax is invalid."""
+    """Return a Calico selector if valid, so that evaluating it later cannot fail; else raise CalicoSelectorError."""
     parse_selector(text)
     return text
 

@@ -18,7 +18,7 @@ _REQUEST = b"GET /hello HTTP/1.1\r\nHost: health\r\nConnection: close\r\n\r\n"
 
 
 async def probe(namespace: str, known: Iterable[NodeEntry]) -> tuple[NodeHealth, ...]:
-    """Probe the `known` nodes with ICMP and HTTP from a network namespace; return the results by cluster and name."""
+    """Probe the `known` nodes with ICMP and HTTP from a network namespace; sort the results by cluster and name."""
     nodes = sorted(known, key=lambda node: (node.cluster, node.name))
     echoes, responses = await asyncio.gather(
         asyncio.gather(*(_ping(namespace, node.address) for node in nodes)),

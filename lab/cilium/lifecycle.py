@@ -246,7 +246,7 @@ class AgentInstance:
     def _publish_backends(self) -> None:
         """Publish the remote backends of global services to the node's service proxy.
 
-        The previous instance's backends are kept until all remote clusters have synced.
+        After an agent restart, the previous backends are kept until all remote clusters have synced.
         """
         node = self._context.node.netns
         backends = frozenset(
@@ -263,7 +263,7 @@ class AgentInstance:
     async def _sync_tunnels(self, inherited: Sequence[TunnelEntry]) -> None:
         """Keep the tunnel map in sync with the known nodes.
 
-        The previous instance's entries are kept until all remote clusters have synced, so an agent restart does not
+        The previous agent's entries are kept until all remote clusters have synced, so an agent restart does not
         interrupt traffic even while a kvstore is down.
         """
         applied: set[TunnelEntry] | None = None

@@ -98,7 +98,7 @@ def service_ports(
 
 
 def proxy_table(ports: Iterable[ServicePort], pod_cidr: IPv4Network) -> str:
-    """Render the nftables table that load-balances the Service ports. Traffic from `pod_cidr` keeps its source IP."""
+    """Render the nftables table that load-balances ClusterIP ports. Traffic from `pod_cidr` keeps its source IP."""
     cluster_ips, no_endpoints, chains = [], [], []
     for port in ports:
         key = f"{port.address} . {port.protocol} . {port.port}"

@@ -121,7 +121,10 @@ class RemoteClusterSync:
             self._client.close()
 
     def disconnect(self) -> None:
-        """Close the connection and make `run` return. Up to Python 3.11, `wait_for` can swallow a cancellation."""
+        """Close the connection and make `run` return.
+
+        Cancelling `run` is not enough: up to Python 3.11, `asyncio.wait_for` can swallow the cancellation.
+        """
         self._stopped = True
         self.reconnect()
 
@@ -185,7 +188,10 @@ class RemoteClusterSync:
         self._changed()
 
     async def _check_quorum(self, client: EtcdClient) -> None:
-        """Poll etcd's heartbeat key, and on the first error close the connection, which ends the watch."""
+        """Poll etcd's heartbeat key, and on the first error close the connection, which ends the watch.
+
+        This detects an etcd that stays connected but stops responding.
+        """
         while True:
             await asyncio.sleep(QUORUM_CHECK_S)
             try:

@@ -156,10 +156,10 @@ class AgentState:
     """A snapshot of everything that `cilium-dbg` can report.
 
     Attributes:
-        version: from the pod's image tag, such as "1.16.5".
+        version: the Cilium version from the pod's image tag, such as "1.16.5".
         settings: the data of cilium-config when the agent started.
         kubernetes_error: the error of the API server check, or "".
-        connections: the entries of netfilter's table, which stands in for the BPF connection maps.
+        connections: the number of entries in the conntrack table, which stands in for the BPF connection maps.
     """
 
     version: str

@@ -34,9 +34,9 @@ class Profile:
     """A lab variant: a cloud and a CNI.
 
     Attributes:
-        name: as in `lab:NAME`, and the key in `topology.TOPOLOGIES`.
+        name: the NAME in `lab:NAME`, and the key in `topology.TOPOLOGIES`.
         mesh_capabilities: the CNI-specific capabilities.
-        stand_ins: (component, substitute) pairs.
+        stand_ins: (real component, what the lab runs in its place) pairs.
     """
 
     name: str

@@ -14,7 +14,10 @@ from meshproof.provision.connection import connected
 
 
 def verifier_roles(plan: Plan, region: str) -> list[KubeObject]:
-    """Return the namespaces and RBAC objects that give meshproof's ServiceAccount every capability in a lab region."""
+    """Return the namespaces and RBAC objects that give meshproof's ServiceAccount every capability in a lab region.
+
+    A lab always allows disruption, so it has only one account.
+    """
     fleet = _fleet(plan)
     granted = rbac_objects(fleet, roles(fleet, region), Account(fleet.probe_namespace, VERIFIER_ACCOUNT))
     return [probe_namespace(fleet), outage_namespace(fleet, region), *granted]

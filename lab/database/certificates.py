@@ -33,7 +33,10 @@ _CLIENT_USAGES = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 
 
 def create(folder: Path, topology: LabTopology) -> dict[str, list[KubeObject]]:
-    """Issue database and etcd certificates under `folder`; return their Secrets by region, or {} for CockroachDB."""
+    """Issue database and etcd certificates under `folder`; return their Secrets by region, or {} for CockroachDB.
+
+    `folder` is the lab's PKI directory; the files have mode 0600. The add-on stage issues those of CockroachDB.
+    """
     if topology.real_database:  # the add-on stage issues them, under the same names
         (folder / _FOLDER).symlink_to(folder / CERTS / DATABASE_CA.parent)
         return {}

@@ -134,7 +134,7 @@ def _patroni_objects(
 
 
 def _readiness_probe(path: str) -> dict[str, Any]:
-    """Return CockroachDB's HTTPS readiness probe for `path`, with no initial delay, a 1 s period and a 5 s timeout."""
+    """Return CockroachDB's readiness probe for `path`: no initial delay, 1 s period, 5 s timeout for a busy host."""
     request = {"path": path, "port": "http", "scheme": "HTTPS"}
     return {"httpGet": request, "periodSeconds": 1, "timeoutSeconds": 5, "failureThreshold": 2}
 

@@ -79,7 +79,7 @@ def generate(lab: LabTopology, seed: int) -> Fault:
 class _Choice:
     """The random parameters of a generated fault, on traffic between `database` pods or else to `PROBE_PORTS`.
 
-    The environment file declares the former under `policy` and, with `in_flows`, also under `flows`.
+    The environment file declares the database traffic under `policy` and, with `in_flows`, also under `flows`.
     """
 
     lab: LabTopology
@@ -161,7 +161,10 @@ class _Choice:
         yield ip_add(self._location, "rule", f"{selectors} lookup {table}")
 
     def _nft_rule(self, sender: LabNode, receiver: LabNode, header_length: int) -> str:
-        """Return the nftables rule that applies the action to packets with an IP header of `header_length` bytes."""
+        """Return the nftables rule that applies the action to packets with an IP header of `header_length` bytes.
+
+        It matches header fields by offset, which also works inside the tunnel.
+        """
         tunnel = tunnel_of(self.lab) if self.hop is Hop.NETWORK else None
         start = 0 if tunnel is None else 50 if tunnel.port else 20
 
@@ -188,7 +191,7 @@ class _Choice:
         return " ".join((*matches, statements[self.action]))
 
     def _confirm(self, admin: LabAdmin) -> bool:
-        """Return whether the fault is in effect: the target pod reaches itself, but 2+ of 4 source attempts fail."""
+        """Return whether the fault is in effect: the target pod reaches itself; the source fails twice or more."""
         client, server = self._pod(self.source), self._pod(self.target)
         address = admin.run(server, ["hostname", "-I"]).out.split()[0]
         count = python(_COUNT_FAILURES, self.protocol, address, str(self._port))

@@ -106,8 +106,8 @@ class Breakage:
 
     Attributes:
         change: edits the `spec` of a workload.
-        shown_by: a text in the status of a pod that is not Ready, once it is in this state; "" if there is no pod.
-        named_by: a regular expression for the state in a report.
+        shown_by: text in the status of an unready pod that shows the breakage is in effect; "" if it leaves no pod.
+        named_by: a regular expression for how a report must describe the broken workload.
     """
 
     name: str
@@ -217,7 +217,10 @@ def _is_observed(workload: KubeObject) -> bool:
 
 
 def incidents(lab: LabTopology) -> Iterator[Fault]:
-    """Yield faults that take down a workload, a node, the API server or all of region one; none without a database."""
+    """Yield faults that take down a workload, a node, the API server or the whole of the first region.
+
+    All faults are in that region. A lab without a database has none.
+    """
     region, database = lab.regions[0], lab.plan.database
     if database is None:
         return

@@ -216,16 +216,17 @@ class Fault:
         requirement: id of the requirement that must be violated.
         steps: applied in order, healed in reverse.
         confirm: polled until the fault has taken effect; not needed if it does so as soon as its steps succeed.
-        follows: ids that may be violated or inconclusive as a consequence.
+        follows: ids of the requirements that may be violated or inconclusive as a consequence.
         database: whether the fault needs a running database.
-        place: if set, the requirement must name this node, link or direction, and no other. "*" stands for the
+        place: if set, the violations must name this node, link or direction, and no other. "*" stands for the
             generated part of a pod's name.
-        options: additional options for the run.
+        options: additional command-line options for the meshproof run against this fault.
         flows: entries that the run's environment file has under `flows`, besides the lab's own.
-        waived: ids that the run's environment file waives, because the guard would refuse the check's disruption.
-        hop: if set, what a trace must name: a node, "REGION/POD" or "network".
-        names: regular expressions that the text of the first cause must match; see `incidents`.
-        left_out: the step of the set-up that it leaves out or mistypes; see `setup`.
+        waived: ids of the requirements that the run's environment file waives, because the safety guard would refuse
+            their checks' disruption.
+        hop: if set, where a packet trace must locate the fault: a node, "REGION/POD" or "network".
+        names: regular expressions that the first root cause in the report must match; see `incidents`.
+        left_out: the step of the mesh set-up that the fault leaves out or mistypes; see `setup`.
         parts: the independent faults that it consists of; see `together`.
     """
 

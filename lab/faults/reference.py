@@ -92,11 +92,11 @@ class LabHealth:
     Attributes:
         traffic: TCP with full-sized segments, and UDP, pass between the pods of all nodes.
         dns: those pods resolve the database's name in every region, over UDP.
-        members: the database's members that most of them list as running, and that answer a query.
+        members: the number of database members that a Patroni majority lists as running and that answer a query.
         silent_clusters: the regions whose API servers do not answer.
         is_observable: every API server answers, admits a pod and reaches all its kubelets.
-        is_ready: the lab passes the checks of its start: all pods are Ready, and all routes and sessions exist.
-        dns_over_tcp: like `dns`. Only large answers need it.
+        is_ready: the lab passes its start-up readiness checks: all pods are Ready, and all routes and sessions exist.
+        dns_over_tcp: the names of `dns` also resolve over TCP, which only large answers need.
         full_size: datagrams of the pods' MTU arrive. TCP can miss their loss: a veth passes a GSO packet of any size.
         are_nodes_ready: no API server reports a node as not Ready. The pods of such a node leave their Services.
     """
@@ -113,7 +113,10 @@ class LabHealth:
 
 
 class Reference:
-    """An independent measurement of a lab's health. Create it while the lab is healthy, so that it finds its pods."""
+    """An independent measurement of a lab's health. Create it while the lab is healthy, so that it finds its pods.
+
+    It then needs no API server to enter those pods.
+    """
 
     def __init__(self, admin: RunningLabAdmin) -> None:
         self._admin = admin
@@ -133,7 +136,10 @@ class Reference:
             yield
 
     def measure(self) -> LabHealth:
-        """Probe pod traffic, DNS, the API servers and the database, and return what works. Call within `listening`."""
+        """Probe pod traffic, DNS, the API servers and the database, and return what works. Call within `listening`.
+
+        Each of its three stages can take about `TIMEOUT`.
+        """
         regions = self._admin.topology.regions
         results = [result for _, result in map_concurrently(self._send_from, self._entries)]
         lists_nodes = partial(self._succeeds, method="GET", path="/api/v1/nodes")
@@ -182,7 +188,7 @@ class Reference:
     def _count_members(self, regions: Sequence[LabRegion]) -> int:
         """Count the running database members by Patroni's majority, less those in `regions` that answer no query.
 
-        A member whose cluster's API server is silent cannot be entered, so there Patroni's word has to do.
+        A member whose cluster's API server does not respond cannot be queried, so it counts as Patroni reports it.
         """
         votes: Counter[str] = Counter()
         views = 0

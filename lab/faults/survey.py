@@ -55,9 +55,10 @@ class Failure:
 
     Attributes:
         name: kebab case, unique in its region.
-        names: those of the broken node or object. A report has to use one of them.
+        names: the names of the broken node or object. A report has to use one of them.
         is_latent: an object or a daemon is missing, which can matter although no traffic fails yet.
-        in_pod: it is in the network namespace of a pod, to which the reference sends no traffic.
+        in_pod: the failure is in a pod's network namespace, to which the health measurement (`Reference`) sends
+            no traffic.
     """
 
     name: str
@@ -167,7 +168,7 @@ def _deletions(admin: LabAdmin, region: LabRegion) -> Iterator[Failure]:
 
 
 def _obstructions(region: LabRegion) -> Iterator[Failure]:
-    """Yield failures in which admission control blocks new pods, each also with newly registered nodes."""
+    """Yield failures in which admission control blocks new pods, each also with new nodes, as after autoscaling."""
     for name, create in OBSTRUCTIONS.items():
         steps = create(region, name)
         yield Failure(name, region.name, steps, (name,))

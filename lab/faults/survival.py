@@ -39,7 +39,10 @@ _OPTIONS = {"region-does-not-rejoin": ("--outage=power-primary",)}
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the database faults that show only during an outage, such as slow failover, split brain or lost writes."""
+    """Yield the database faults that show only during an outage, such as slow failover, split brain or lost writes.
+
+    Faults on nodes or pods are injected in every region, because any region may have the primary.
+    """
     first, second, _ = lab.regions
     plan = database_of(lab.plan)
     ttl = round(3 * lab.budgets.rto.total_seconds())

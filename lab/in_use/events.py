@@ -57,7 +57,10 @@ class Evict:
     selector: str
 
     def apply(self, admin: LabAdmin, region: LabRegion, random: Random) -> str:
-        """Evict a random Ready pod that matches the selector, and return a description. Raises FaultError if none."""
+        """Evict a random Ready pod that matches the selector, and return a description of the event.
+
+        It uses the Eviction API, as a drain does. Raises FaultError if no such pod exists.
+        """
         pods = (admin.get(region.name, f"/api/v1/pods?labelSelector={self.selector}") or {})["items"]
         ready = [pod["metadata"] for pod in pods if is_ready(pod) and "deletionTimestamp" not in pod["metadata"]]
         if not ready:
@@ -130,7 +133,10 @@ def schedule(topology: LabTopology, seed: str) -> Iterator[Event]:
 
 
 def _rounds(topology: LabTopology, random: Random) -> Iterator[Event]:
-    """Yield random events endlessly: every kind of action once, then only those on other teams' workloads."""
+    """Yield random events endlessly: every kind of action once, then only those on other teams' workloads.
+
+    Every kind comes first so that a short run sees them all.
+    """
     actions: list[Action] = [
         Evict(RUN),
         Evict("k8s-app=kube-dns"),
@@ -155,7 +161,7 @@ def random_events(admin: RunningLabAdmin, seed: str) -> Iterator[list[str]]:
         A growing list with the line "TIME seed SEED +SECONDS s REGION: WHAT" for each event. `LOG` gets the same lines.
 
     Raises:
-        FaultError: the lab has another CNI, or an API server is down at the start or stays down at the end.
+        FaultError: the lab's CNI is not simulated, or an API server is down at the start or stays down at the end.
     """
     require_simulated_cni(admin.topology)
     runner = _EventRunner(admin, seed)

@@ -123,12 +123,12 @@ class ApiClient:
     """An asyncio client for one Kubernetes API server and one bearer token. Use as an async context manager.
 
     Args:
-        url: "https://127.0.0.1:6443".
+        url: the API server's URL, such as "https://127.0.0.1:6443".
         ca: PEM file, or its text, with the authority that signed the server's certificate, which is always verified.
         token: bearer token.
-        name: what the component calls itself in the User-Agent.
+        name: the value of the User-Agent header.
         netns: the network namespace to connect from, None for the process's own. Connections over the lab's networks
-            are lost in silence when a network is cut, so they are kept under watch.
+            are lost without an error when a network is cut, so they use TCP keepalive.
     """
 
     def __init__(

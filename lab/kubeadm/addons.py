@@ -126,7 +126,7 @@ def pull(topology: LabTopology, progress: Progress) -> Path:
     """Download the missing charts and images of the lab's CNI and CockroachDB to the image directory or the cache.
 
     Returns:
-        that directory.
+        the directory that holds the charts and images.
 
     Raises:
         ProvisionError: the lab has no such component, skopeo is not installed, or a download failed.
@@ -200,7 +200,10 @@ def settings(folder: LabFolder, topology: LabTopology, addons: Collection[Addon]
 
 
 def install(folder: LabFolder, topology: LabTopology, *addons: Addon) -> None:
-    """Install `addons` in a bootstrapped lab, except simulated ones. Call in its `internet` network namespace."""
+    """Install `addons` in a bootstrapped lab, except simulated ones. Call in its `internet` network namespace.
+
+    Raises ProvisionError.
+    """
     if chosen := settings(folder, topology, addons):
         # The nodes' kubectl and Helm, with their caches in the lab's directory.
         tools = Path(KubeadmSettings.read(folder).rootfs, "usr/local/bin")

@@ -105,7 +105,7 @@ class Enforcer:
     Attributes:
         pods: the pods that have a network sandbox.
         policies: the cluster's NetworkPolicies.
-        generation: incremented whenever either may have changed.
+        generation: incremented whenever the pods or the policies may have changed.
     """
 
     def __init__(self, region: LabRegion, client: ApiClient) -> None:
@@ -160,7 +160,7 @@ class Enforcer:
 
 
 def _guard_table(pods: list[PodRules]) -> str:
-    """Render the nftables table that drops spoofed source IPs, and all traffic of pods that are not in `pods`."""
+    """Render the nftables table that drops spoofed source IPs, and a pod's traffic until its rules are loaded."""
     elements = ", ".join(sorted(f'"{pod.device}" . {pod.address}' for pod in pods))
     return f"""\
 table {GUARD_TABLE} {{

@@ -78,7 +78,10 @@ def command(node: LabNode, settings: KubeadmSettings) -> list[str]:
 
 
 def _copy_image(disk: Path) -> None:
-    """Copy the bundled `node` directory to a node's disk, with explicit file modes because sshd checks them."""
+    """Copy the bundled `node` directory to a node's disk, with explicit file modes because sshd checks them.
+
+    The modes in a Git checkout depend on its umask.
+    """
     shutil.copytree(_HERE / "node", disk)
     for path in (disk, *disk.rglob("*")):
         path.chmod(0o755 if path.is_dir() or path.read_bytes().startswith(b"#!") else 0o644)

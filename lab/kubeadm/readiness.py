@@ -118,7 +118,10 @@ def check_routes(node: LabNode, expected: Sequence[IPv4Network]) -> None:
 
 
 def check_operator(cluster: AdminReader, namespace: str) -> None:
-    """Raise NotReadyError unless the stand-in for the CockroachDB operator has created a database pod."""
+    """Raise NotReadyError unless the stand-in for the CockroachDB operator has created a database pod.
+
+    No workload's status counts that pod.
+    """
     if not cluster.items(f"/api/v1/namespaces/{namespace}/pods?labelSelector=app=cockroachdb"):
         raise NotReadyError(f"{cluster.region}: the operator has created no pod in namespace {namespace}")
 

@@ -229,7 +229,7 @@ def _peering_ends(cloud: str, state: RouterState, vpc_cidrs: Mapping[str, IPv4Ne
 
 
 def _peering_settings(state: RouterState, device: str) -> tuple[bool, bool]:
-    """Return Azure's (allowVirtualNetworkAccess, allowForwardedTraffic) for a peering, from the router's rules."""
+    """Return Azure's (allowVirtualNetworkAccess, allowForwardedTraffic) for a peering, each by its first rule match."""
     verdicts: dict[str, bool] = {}
     for rule in state.rules.get(("ip", TABLE, "peerings"), ()):
         matches = {_match_field(match): match for match in _statements(rule, "match")}

@@ -100,7 +100,10 @@ def peering_ends(topology: LabTopology, region: LabRegion) -> Iterator[tuple[Lab
 
 
 def _create_links(topology: LabTopology, region: LabRegion) -> None:
-    """Create a VPC router's bridge and its links to the region's nodes, the peered VPCs and the internet."""
+    """Create a VPC router's bridge and its links to the region's nodes, the peered VPCs and the internet.
+
+    Side `a` of a peering creates its veth pair. In a wide-area lab, `wide_area` joins TAP devices instead.
+    """
     with kernel.netlink(region.router) as net:
         net.ip.link("add", ifname=SUBNET_BRIDGE, kind="bridge", br_mcast_snooping=0)
         for node in region.nodes:
@@ -156,7 +159,10 @@ def _write_sysctl(key: str, value: str) -> None:
 
 
 def add_native_routes(topology: LabTopology) -> None:
-    """Add routes for all pod and service CIDRs to the VPC routers. ClusterIPs go to their region's first node."""
+    """Add routes for all pod and service CIDRs to the VPC routers. ClusterIPs go to their region's first node.
+
+    Call it after `build`. The kube-proxy of that first node serves the ClusterIPs.
+    """
     for region in topology.regions:
         routes = {node.block: node.address for node in region.nodes}
         routes[region.plan.service_cidr] = region.nodes[0].address

@@ -35,7 +35,7 @@ _FRAGMENT_BITS = 0x3FFF
 
 
 def path_of(frame: bytes) -> int:
-    """Return the index in `PATH_DELAYS` for an Ethernet frame: a hash of its IPs, protocol and, if any, ports."""
+    """Return the index in `PATH_DELAYS` for an Ethernet frame: a hash of IPs, protocol and, if unfragmented, ports."""
     if frame[12:14] != _IPV4:
         return 0
     packet = frame[_ETHERNET_HEADER : _ETHERNET_HEADER + 64]

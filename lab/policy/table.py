@@ -79,7 +79,7 @@ class PodRules:
 
     Attributes:
         device: the host-side veth.
-        ingress: None if no policy is enforced in that direction; likewise `egress`.
+        ingress: the ingress rules, or None if no ingress policy is enforced; likewise `egress`.
     """
 
     device: str
@@ -153,7 +153,10 @@ def _chains(name: str, peer_field: str, first: FilterChain, sets: _Sets) -> Iter
 
 
 def _matches_nothing(match: PacketMatch) -> bool:
-    """Return whether a match has an empty collection of peers or ports, so that no packet can satisfy it."""
+    """Return whether a match has an empty collection of peers or ports, so that no packet can satisfy it.
+
+    Such a rule is omitted, since nft rejects empty anonymous sets.
+    """
     return any(values is not None and not values for values in (match.peers, match.ports, match.source_ports))
 
 

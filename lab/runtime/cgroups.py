@@ -87,7 +87,8 @@ def create(nodes: int) -> tuple[list[Path], int]:
     """Create a lab's cgroups, with the CPU weight of one process for each node, and prepare the host for the nodes.
 
     Returns:
-        the cgroups, and a descriptor. When its last copy is closed, a detached process (the reaper) undoes both.
+        the cgroups, and a file descriptor. When its last copy is closed, a detached process (the reaper) removes the
+        cgroups and restores the host's settings.
 
     Raises:
         ProvisionError: a cgroup cannot be created, or a setting cannot be changed.
@@ -170,7 +171,10 @@ def _create(group: Path, weight: int) -> None:
 
 
 def _is_abandoned(group: Path) -> bool:
-    """Return whether a lab's cgroup is left over: it has no processes and is older than the start-up grace period."""
+    """Return whether a lab's cgroup is left over: it has no processes and is older than the start-up grace period.
+
+    That happens if a lab is killed together with its reaper, the process that cleans up after it.
+    """
     try:
         old = time.time() - group.stat().st_mtime > _STARTUP_GRACE_S
         return old and not any(file.read_text() for file in group.rglob("cgroup.procs"))

@@ -44,7 +44,10 @@ def check_host() -> None:
 
 
 def sudo_command() -> str:
-    """Return the command prefix for running as root: .ci/as-root.sh in a clone of the repository, else "sudo"."""
+    """Return the command prefix for running as root: .ci/as-root.sh in a clone of the repository, else "sudo".
+
+    The script leaves no files owned by root in the clone.
+    """
     return shlex.quote(str(_AS_ROOT)) if _AS_ROOT.exists() else "sudo"
 
 

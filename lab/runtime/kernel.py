@@ -81,7 +81,7 @@ class Netlink:
 
 @contextmanager
 def netlink(namespace: str) -> Iterator[Netlink]:
-    """Enter a network namespace and yield a netlink client; do not `await` in the block. Raises KernelError."""
+    """Move this thread into a network namespace and yield a netlink client; do not `await`. Raises KernelError."""
     from pyroute2 import NetlinkError  # slow to import, and most of the lab's processes do not need it
 
     try:
@@ -123,7 +123,10 @@ def has_table(namespace: str, table: str) -> bool:
 
 
 def _nft(namespace: str, *arguments: str, script: str = "") -> subprocess.CompletedProcess[str]:
-    """Run `nft` in a network namespace with `script` on stdin. Raises KernelError if `nft` or the netns is missing."""
+    """Run `nft` in a network namespace with `script` on stdin. Raises KernelError if `nft` or the netns is missing.
+
+    `nft` has no namespace option, and setns(2) is cheaper than `nsenter`.
+    """
     try:
         with netns.inside(namespace):
             return subprocess.run(["nft", *arguments], input=script, capture_output=True, text=True)

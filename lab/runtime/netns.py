@@ -118,7 +118,10 @@ def _setns(fd: int, target: os.PathLike[str] | str) -> None:
 
 
 def _call(function: str, target: os.PathLike[str] | str, *arguments: object) -> None:
-    """Call a libc function by name, and raise OSError with `target` as its file name on failure."""
+    """Call a libc function by name, and raise OSError with `target` as its file name on failure.
+
+    libc is used because `os.setns` and `os.unshare` require Python 3.12.
+    """
     if getattr(_libc, function)(*arguments) != 0:
         error = ctypes.get_errno()
         raise OSError(error, f"{function}: {os.strerror(error)}", os.fspath(target))

@@ -38,9 +38,9 @@ def down_finding(subject: str, down: Down, *, symptom_of: str = "") -> Finding:
     """Return the violation of a pod or workload that is down.
 
     Args:
-        subject: its workload, located at all that it serves: a node for an agent, and otherwise the region.
-        down: what Kubernetes says about it.
-        symptom_of: as in `Finding`; it counts only in a state that can follow from the network.
+        subject: the finding's subject: the workload, on its node if it is an agent, and otherwise in its region.
+        down: the pod or workload, and the problem that Kubernetes reports for it.
+        symptom_of: a requirement whose violation can explain it; used only if the network can cause its state.
     """
     problem = down.problem
     return Finding(

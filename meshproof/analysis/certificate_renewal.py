@@ -10,7 +10,10 @@ The Helm chart renews 365-day certificates with 2 % left, and 28-day ones with 7
 
 
 def min_leaf_validity(lifetime: timedelta, budget: timedelta, *, renewed: bool) -> timedelta:
-    """Return the validity that a leaf certificate must have left: `budget`, or less if short-lived or `renewed`."""
+    """Return the validity that a leaf certificate must have left: `budget`, or less if short-lived or `renewed`.
+
+    `renewed` says that the certificate may be renewed automatically.
+    """
     if lifetime < budget:
         return lifetime * SHORT_LIVED_MARGIN
     return min(budget, lifetime * RENEWED_MARGIN) if renewed else budget

@@ -26,10 +26,10 @@ def check_rules(plan: Plan, traffic: str, directions: Iterable[tuple[str, str]],
     """Return a sentence such as "Check that the firewalls allow TCP 179 from 10.1.0.0/24 to 10.0.0.0/24.".
 
     Args:
-        plan: has the regions.
+        plan: provides the regions' CIDRs.
         traffic: the protocol and its port.
         directions: the names of (source, target) regions.
-        cidrs: the attribute of a region that has the addresses.
+        cidrs: the attribute of a region that has the addresses: "node_cidrs" or "pod_cidrs".
     """
 
     def addresses(regions: Iterable[str]) -> str:

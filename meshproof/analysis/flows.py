@@ -285,7 +285,7 @@ class FlowEvaluator:
         return ""
 
     def _is_predictable(self, probe: ObservedFlow) -> bool:
-        """Return whether policy can be evaluated for a probe, which is so unless its target is a ClusterIP."""
+        """Return whether a probe's target is no ClusterIP. Policy can be evaluated only for a Service's backends."""
         return not any(probe.target.address in region.service_cidr for region in self._plan.regions)
 
     def _prediction(self, probe: ObservedFlow) -> str:

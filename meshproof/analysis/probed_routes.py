@@ -27,7 +27,10 @@ class ProbedAddresses:
 
 
 def probed_addresses(matrix: ReachabilityMatrix) -> defaultdict[NodeKey, ProbedAddresses]:
-    """Return, by node, the remote pod addresses with which probes passed or failed. A probe counts for both ends."""
+    """Return, by node, the remote pod addresses with which probes passed or failed. A probe counts for both ends.
+
+    Only conclusive probes count, and for the target too because the reply needs a route.
+    """
     probed: defaultdict[NodeKey, ProbedAddresses] = defaultdict(ProbedAddresses)
     for source, target, _, passed in cross_region_probes(matrix):
         probed[source.region, source.node].add(target.address, passed=passed)

@@ -96,7 +96,7 @@ class PointResult:
 
 @dataclass(frozen=True)
 class TraceResult:
-    """Where a traced flow's packets are lost or rewritten. `lost` counts the attempts that ended with `loss`.
+    """Where a traced flow's packets are lost or rewritten. `loss`, the most frequent one, ended `lost` attempts.
 
     Without capture, it has no `points` and no `changes`, and `error` is the probe whose ICMP error shows the hop.
     """

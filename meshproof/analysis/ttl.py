@@ -41,9 +41,11 @@ class Position(IntEnum):
 
 @dataclass(frozen=True)
 class Segment:
-    """The part of the path in one direction in which packets are lost. The other attributes are those of `Loss`.
+    """The part of the path in one direction in which packets are lost. `first` and `last` are its bounds.
 
     Attributes:
+        layer: FIB if there is evidence of a wrong route, POLICY if there is evidence of a filter, and otherwise None.
+        transit_node: a third node that sent an ICMP error.
         error: the probe whose ICMP error shows the place, if one does.
     """
 
@@ -92,7 +94,10 @@ def is_translated(trace: Trace) -> bool:
 
 
 def _ends_half_open_connection(reply: Segment) -> bool:
-    """Return whether the reply got an ICMP error that makes the target drop the half-open TCP connection."""
+    """Return whether the reply got an ICMP error that makes the target drop the half-open TCP connection.
+
+    The request then seems not to have arrived.
+    """
     if reply.error is None or reply.error.icmp is None:
         return False
     return reply.layer is Layer.FIB or reply.error.icmp.unreachable

@@ -22,9 +22,9 @@ def predict_coverage(fleet: Fleet, *, all_outages: bool = False, policies: Polic
     The remarks of a met requirement are the conditions for testing it that only a run can observe.
 
     Args:
-        fleet: its clusters are not contacted.
-        all_outages: as `--outages all`.
-        policies: those of the clusters, if they were read. They can keep a check from sending its probes.
+        fleet: the environment to predict for. Its clusters are not contacted.
+        all_outages: predict a run with `--outages all`.
+        policies: the clusters' network policies, if they were read. They can keep a check from sending its probes.
     """
     selected, results = [], []
     for check in all_checks():

@@ -176,5 +176,5 @@ def _report_crash(error: Exception) -> None:
 
 
 def _own_arguments(arguments: list[str]) -> list[str]:
-    """Return the command-line arguments without those after `watch`, which can hold the user's credentials."""
+    """Return the arguments up to `watch`. The user's command after it can hold credentials, and `--` is optional."""
     return arguments[: arguments.index("watch") + 1] if "watch" in arguments else arguments

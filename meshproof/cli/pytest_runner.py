@@ -51,7 +51,7 @@ def pytest_command(options: Mapping[str, str | bool | tuple[str, ...] | None], a
 
     Args:
         options: values of long options, by click's parameter name.
-        arguments: passed on unchanged.
+        arguments: further arguments, passed to pytest unchanged.
     """
     command = [sys.executable, "-P", "-m", "pytest", str(TOP_LEVEL / "suites"), "-c", str(TOP_LEVEL / "pytest.ini")]
     command += ["-o", f"pythonpath={shlex.quote(str(IMPORT_ROOT))}"]  # this copy, also if it is not installed

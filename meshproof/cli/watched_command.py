@@ -10,7 +10,7 @@ from meshproof.logs import log
 
 
 class WatchedCommand:
-    """Runs the user's command, if any, during a watch. `arguments` are never logged: they can hold credentials.
+    """Runs the user's command, if any, for `meshproof watch`. `arguments` are never logged: they can hold credentials.
 
     Attributes:
         interrupted: whether a signal has arrived.
@@ -24,7 +24,10 @@ class WatchedCommand:
 
     @contextmanager
     def handling_signals(self) -> Iterator[None]:
-        """Handle termination signals in the block: pass them to the command, or before `start` interrupt once."""
+        """Handle termination signals in the block: pass them to the command, or before `start` interrupt once.
+
+        No later signal raises KeyboardInterrupt, so none can abort the cleanup.
+        """
         numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
         handled = [
             signum for signum in numbers if signum != signal.SIGHUP or signal.getsignal(signum) != signal.SIG_IGN
@@ -48,7 +51,7 @@ class WatchedCommand:
         return self._process.poll() is not None if self._process else self.interrupted
 
     def wait(self) -> int:
-        """Wait for the command and return its exit code; 0 without one. A failed watch must not abort a change."""
+        """Wait for the command and return its exit code; 0 without one. A failure of meshproof must not abort it."""
         return self._process.wait() if self._process else 0
 
     def _handle(self, number: int, _frame: object) -> None:

@@ -238,7 +238,7 @@ class Prefetch:
     `confirm_probes` waits for the last probe pods, and returns False if all families have to be gathered again.
 
     Attributes:
-        is_confirmed: the facts rest on no assumption about a kubelet, so checks may be evaluated.
+        is_confirmed: it is settled which nodes have probe pods, so checks may be evaluated.
     """
 
     def __init__(

@@ -137,7 +137,10 @@ def _decide(clusters: Clusters, probe_set: ProbeSet, dead_paths: Callable[[], No
 
 
 def _wait(database: DatabaseAdapter, clusters: Clusters, probe_set: ProbeSet, is_cut_off: Callable[[], bool]) -> str:
-    """Wait until the database's pods are up and its data is replicated; return what is still missing, or ""."""
+    """Wait until the database's pods are up and its data is replicated; return what is still missing, or "".
+
+    The pods are read first, because a query to one that is down would time out.
+    """
 
     def read_status() -> str:
         absences = _find_absences(clusters, probe_set)

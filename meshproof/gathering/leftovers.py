@@ -72,7 +72,10 @@ def _without_garbage(existing: Sequence[KubeResource], created: set[str]) -> lis
 
 
 def _existing(cluster: Cluster, resources: Sequence[KubeResource]) -> list[KubeResource]:
-    """Return the objects that may still exist and are not being deleted. Raises the first transient ApiError."""
+    """Return the objects that may still exist and are not being deleted. Raises the first transient ApiError.
+
+    It stops at that error to spare a failing API server.
+    """
     existing = []
     for resource in resources:
         try:

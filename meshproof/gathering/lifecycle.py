@@ -109,7 +109,10 @@ def _namespace_of(end: FlowEnd) -> str:
 
 
 def node_of(item: KubeObject, *, is_node: bool) -> tuple[str, bool]:
-    """Return the node name of a Pod or Node, and whether a change of that object affects only that node's traffic."""
+    """Return the node name of a Pod or Node, and whether a change of that object affects only that node's traffic.
+
+    The caller must make an exception for route reflectors, on which other nodes depend.
+    """
     if is_node:  # the pods of a node that fails, such as Typha, stop without an update of their own
         return item["metadata"]["name"], is_ready(item) or is_leaving(item)
     serves_node = controller_of(item)[0] == "DaemonSet" and item["spec"].get("hostNetwork")
@@ -117,7 +120,10 @@ def node_of(item: KubeObject, *, is_node: bool) -> tuple[str, bool]:
 
 
 def block_of(pod: KubeObject, plan: Plan, region: str) -> tuple[str, IPv4Network] | None:
-    """Return (node name, Calico IPAM block) of a pod; None unless its address is from such a block."""
+    """Return (node name, Calico IPAM block) of a pod; None unless its address is from such a block.
+
+    Calico claims blocks as pods need them.
+    """
     planned, address = plan.region(region), ipv4_of(pod)
     if plan.cni is not Cni.CALICO_BGP or planned.allocates_per_pod or pod["spec"].get("hostNetwork") or not address:
         return None
@@ -155,7 +161,7 @@ def node_event(before: KubeObject | None, after: KubeObject | None) -> Event | N
 
 
 def event_in_progress(item: KubeObject, now: datetime, *, is_node: bool) -> tuple[Event, datetime] | None:
-    """Return (event, deadline) for a pod or node that is starting or going away when first seen; otherwise None."""
+    """Return (event, when it counts as stuck) for a pod or node that is changing when first seen; otherwise None."""
     if is_complete(item) or is_failing(item):
         return None
     event = Event.NOT_READY if is_node else Event.CREATED

@@ -48,7 +48,7 @@ class ChangeTracker:
     it was a restart after all, and counts as a change since the run began.
 
     Attributes:
-        lost_in_setup: the nodes that were down when the probe pods had started, as in `unavailable_nodes`.
+        lost_in_setup: for each node that was down after the setup, why the mesh or database needs it, or "".
     """
 
     def __init__(
@@ -82,7 +82,10 @@ class ChangeTracker:
         return list(filter(None, [*map(self._discount_lost_node, self._changes), self._disconnection]))
 
     def _discount_lost_node(self, change: ClusterChange) -> ClusterChange | None:
-        """Shorten an unfinished change on a node that was down at setup; None if the mesh or database needs it."""
+        """Shorten an unfinished change on a node that was down at setup; None if the mesh or database needs it.
+
+        Without a needed node, no retry can pass, so its change is not waited for.
+        """
         if change.completed or change.node not in self.lost_in_setup or change.node in self._recovered:
             return change
         if self.lost_in_setup[change.node]:
@@ -125,7 +128,8 @@ class ChangeTracker:
     def _follows_from_down_node(self, event: Event | None, pod: KubeObject) -> bool:
         """Return whether a pod is on a node that was down from the start, or replaces a pod evicted from one.
 
-        If the node is not needed, a replacement remains a change: its start must not fail a run that can pass.
+        It also counts these evictions. If the mesh and the database do not need the node, a replacement remains a
+        change: its start must not fail a run that can pass.
         """
         node, controller = pod["spec"].get("nodeName"), (pod["metadata"]["namespace"], *controller_of(pod))
         if node in self._down_nodes and node not in self._recovered:
@@ -206,7 +210,10 @@ class ChangeTracker:
             self._add(subject, Event.CRASH_LOOP, dependency, now, now + PROGRESS_DEADLINE)
 
     def set_connected(self, now: datetime, *, connected: bool) -> None:
-        """Record whether the watches on the API server work. A lasting disconnection counts as a change."""
+        """Record whether the watches on the API server work. A lasting disconnection counts as a change.
+
+        Watches end when an API server restarts.
+        """
         if not connected and self._disconnection is None:
             description, deadline = f"the API server {Event.DISCONNECTED.value}", now + PROGRESS_DEADLINE
             self._disconnection = ClusterChange(
@@ -240,7 +247,7 @@ class ChangeTracker:
         return event is Event.CREATED or self._log.is_own_deletion(path)
 
     def _is_crash(self, event: Event, pod: KubeObject) -> bool:
-        """Return whether an event is the crash of a pod that the checks monitor. That is a fault, and not a change."""
+        """Return whether an event is a pod crash that the checks report, and so must not excuse its own effects."""
         return event is Event.RESTARTED and any(last_crashes(pod)) and bool(purpose_of(pod, self._plan, self._region))
 
     def _begin(self, subject: str, event: Event, dependency: Dependency, now: datetime, deadline: datetime) -> None:
@@ -287,7 +294,10 @@ class ChangeMonitor:
             threading.Thread(target=self._follow, args=(region,), name=f"changes-{region}", daemon=True).start()
 
     def end_setup(self, probe_set: ProbeSet) -> None:
-        """Record which nodes without a probe pod are down after the setup, so that retries do not wait for them."""
+        """Record which nodes without a probe pod are down after the setup, so that retries do not wait for them.
+
+        Kubernetes may have noticed that only during the setup, or not yet.
+        """
         lost: dict[ClusterView, Mapping[str, str]] = {}
         for region in {node.region for node in probe_set.unprobed}:
             cluster = self._clusters.cluster(region)

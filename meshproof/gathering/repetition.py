@@ -46,7 +46,10 @@ class Failure:
 
 
 def combine(observations: Iterable[Observation]) -> Observation:
-    """Merge the observation periods of a check's fact families into one, from the first start to the last end."""
+    """Merge the observation periods of a check's fact families into one, from the first start to the last end.
+
+    A cluster change between two of the periods affects the check too.
+    """
     parts = list(observations)
     return Observation(
         start=min(part.start for part in parts),
@@ -101,7 +104,7 @@ class _PendingRetry:
 
     Attributes:
         since: when its first retry began.
-        occurrences: one for each time that it appeared during a different change.
+        occurrences: one for each time that the symptom appeared during a different change.
     """
 
     since: datetime
@@ -137,7 +140,7 @@ class Repeater:
     """Decides which failed checks to repeat because the clusters changed while their facts were gathered.
 
     Args:
-        log: has the changes, and gets the discarded results.
+        log: the run's change log, which supplies the cluster changes and records the discarded results.
         sleep: waits for some seconds, and may raise to cancel.
         now: returns the current time.
     """
@@ -237,6 +240,7 @@ class Repeater:
     def _await_quiet(self, dependency: Dependency) -> None:
         """Wait until the cluster changes that affect `dependency` have ended, for at most `SETTLE_TIMEOUT`.
 
+        A stuck change counts as ended. Workloads may never stop changing, so their later changes are ignored.
         For a pod in a crash loop, wait until it fails again or has stayed Ready long enough. Its back-off may be
         shorter than `QUIET_PERIOD`, so that period is not added.
         """

@@ -103,7 +103,10 @@ class Recording:
         """Do nothing: a recording is static."""
 
     def probe_denial(self, run: Run, fleet: Fleet) -> str:
-        """Describe the recorded network policy that denied the database clients, with the remedy; or return ""."""
+        """Describe the recorded network policy that denied the database clients, with the remedy; or return "".
+
+        It applies only if the clients were configured in another namespace.
+        """
         return self._client_denial
 
     @cached_property

@@ -58,7 +58,7 @@ MAX_CRASHES = 1
 
 @dataclass(frozen=True)
 class Poll:
-    """One poll of the database from all regions. `unobserved` are the regions whose probe pod gave no valid result."""
+    """One poll of the database from all regions. It omits queries of `unobserved` ones, whose probe pod failed."""
 
     samples: Samples
     unobserved: frozenset[str] = frozenset()
@@ -67,6 +67,7 @@ class Poll:
 class _LastingSymptom:
     """Detects a database metric that stays above 0 although the same database pods are all up.
 
+    Any restart raises such a metric, so it counts only while no pod changes.
     It must have been 0 since the members last changed, and then above 0 in every poll for `limit` seconds.
     """
 
@@ -114,6 +115,8 @@ class _LastingSymptom:
 
 class StopCondition:
     """Decides whether to stop a run for the database's sake: after repeated crashes, or a new, lasting symptom.
+
+    The symptom must have been absent earlier, add up to the RTO, and still be present.
 
     Args:
         plan: supplies the budgets.
@@ -167,7 +170,7 @@ class ServiceSampler:
 
     Args:
         plan: supplies the regions and the canaries.
-        database: None to read only the pods.
+        database: the database client; None to read only the pods.
         list_pods: samples the pods of the given regions.
         control: tells whether a region's probe pod answers.
     """
@@ -302,7 +305,7 @@ class DatabaseWatch:
         self._finished = threading.Event()
 
     def start(self, fleet: Fleet, probe_set: Callable[[], ProbeSet], first_pods: Sequence[PodSample]) -> None:
-        """Start polling the database, unless there is none or the run has no probe pods (see `probe_set`).
+        """Start polling the database, unless there is none or the run only reads. `probe_set` returns the probe pods.
 
         Waits for the first poll, so that the effects of the run's probes are not taken for the baseline. One that takes
         longer than `POLL_INTERVAL` has met a database or a network that was slow already. So will one that asks a
@@ -316,7 +319,7 @@ class DatabaseWatch:
             self._has_baseline.wait(POLL_INTERVAL.total_seconds())
 
     def stop(self) -> None:
-        """End the watch, without waiting for a poll that is in progress."""
+        """Stop polling the database, without waiting for a poll that is in progress."""
         self._finished.set()
 
     def _watch_or_refuse(self, fleet: Fleet, probe_set: Callable[[], ProbeSet]) -> None:

@@ -183,7 +183,7 @@ class _Tracing:
 
     @cached_property
     def _workloads(self) -> set[tuple[Place, IPv4Address | None]]:
-        """The (location, address) of each pod that runs now. An address in the facts may have been reassigned."""
+        """The (location, address) of each pod now. An address in the facts may have gone to another team's pod."""
         listed = self._clusters.observe_regions(lambda cluster: cluster.items("/api/v1/pods"), self.gaps, "pods")
         return {
             (Place(region, pod["spec"]["nodeName"], pod["metadata"]["name"]), ipv4_of(pod))

@@ -122,7 +122,10 @@ def _stays_away(cluster: UnreachableCluster, contact: Contact, restart_time: tim
 
 
 def ask_from_new_pods(fleet: Fleet, regions: Collection[str]) -> list[UnreachableCluster]:
-    """Probe regions whose API servers are silent from a temporary pod in each other region; return one result each."""
+    """Probe regions whose API servers are silent from a temporary pod in each other region; return one result each.
+
+    If no probe pods can be created, the results have no evidence.
+    """
     found = list(map(UnreachableCluster, regions))
     if Capability.PROBE_PODS not in fleet.effective_capabilities:
         return found
@@ -141,12 +144,14 @@ def ask_from_new_pods(fleet: Fleet, regions: Collection[str]) -> list[Unreachabl
 class ClusterWatch:
     """Detects API servers that stop responding during a run, so that the run can continue without those clusters.
 
+    It sends no request to a cluster while the Kubernetes watches on it work.
+
     Args:
         clusters: the clients whose views the `ChangeMonitor` keeps current.
         probe_set: returns the run's pods; None until they are deployed.
         is_active: returns False once the run ends, or begins its own outages.
-        say: gets a line as soon as a cluster is silent.
-        give_up: gets the result.
+        say: called with a progress line as soon as a cluster is silent.
+        give_up: called with the `UnreachableCluster` when a cluster stays silent.
     """
 
     def __init__(

@@ -55,7 +55,8 @@ def observed_pods(
 ) -> list[KubeObject]:
     """Return the pods without those on down nodes, except database pods and the last replicas of CNI and DNS parts.
 
-    `silent` names the nodes that are down although they are Ready. If all nodes are down, no pod is omitted.
+    Those are kept because checks must see their loss. `silent` names the nodes that are down although they are Ready.
+    If all nodes are down, no pod is omitted.
     """
     up = _ready_names(nodes).difference(silent)
     if not up:
@@ -86,7 +87,7 @@ class ObservedCluster(Cluster):
         self.silent_nodes: Collection[str] = ()
 
     def items(self, path: str, **query: str) -> list[KubeObject]:
-        """Return a collection's items. A list of all pods omits those on down nodes, as `observed_pods` does."""
+        """Return a collection's items. A list of all pods has only the `observed_pods`, if the nodes can be listed."""
         items = super().items(path, **query)
         if path == PODS and (hosts := set(filter(None, map(_node_of, items)))):
             with ignore_errors(f"listing the nodes of {self.region}", ApiError):

@@ -77,7 +77,10 @@ def _of_database(cluster: Cluster, plan: Plan, pods: list[KubeObject]) -> Iterat
 
 
 def _of_dns(cluster: Cluster, plan: Plan, pods: Sequence[KubeObject]) -> list[Down]:
-    """Return the unready pods of cluster DNS, or its Deployment if that has no pods or is missing."""
+    """Return the unready pods of cluster DNS, or its Deployment if that has no pods or is missing.
+
+    The Deployment counts as missing only if no other workload serves DNS.
+    """
     namespace, name = plan.dns.namespace, plan.dns.deployment
     down = list(_of_workloads(cluster, pods, [namespace], {name: DEPLOYMENT}))
     names = [pod["metadata"]["name"] for pod in pods if pod["metadata"]["namespace"] == namespace]

@@ -87,8 +87,8 @@ class Cluster:
         before_request: called before each attempt of a request or exec, and may raise `ClusterUnreachable`.
         policy: the timeout and retries of its requests.
         unreachable_kubelets: by node, why no command or log is requested from it.
-        suspected_kubelets: the same while the kubelet is still waited for, so that only probe pods get commands.
-        view: its nodes, pods, Services and EndpointSlices, and their changes.
+        suspected_kubelets: by node, the error of a kubelet that is still waited for. Only its probe pods get commands.
+        view: a watch cache of the cluster's nodes, pods, Services and EndpointSlices, and their changes.
 
     Raises:
         KubeconfigError: the context cannot be used.
@@ -152,7 +152,7 @@ class Cluster:
         """Do nothing. A subclass raises NotRunning if the container is known to be down."""
 
     def ping(self) -> None:
-        """Test the API server and its etcd by reading the namespace kube-system, without retries. Raises ApiError."""
+        """Read the namespace kube-system, without retries. Unlike /version, that also tests etcd. Raises ApiError."""
         self._send("GET", "/api/v1/namespaces/kube-system", {}, None)
 
     def ping_kubelet(self, namespace: str, pod: str, command: list[str], *, within: timedelta) -> None:
@@ -195,7 +195,7 @@ class Cluster:
             query["continue"] = metadata["continue"]
 
     def credential_expiry(self) -> datetime | None:
-        """Return when the token or client certificate expires; None if unknown or renewed. Raises KubeconfigError."""
+        """Return when the credential expires; None if it does not say or a plugin renews it. Raises KubeconfigError."""
         return self._transport.credential_expiry()
 
     def has_namespace(self, name: str) -> bool:
@@ -398,7 +398,7 @@ class Cluster:
         Raises:
             PodGone: the pod was deleted or has terminated.
             DeadlineExceeded: it did not finish in time.
-            ExecFailed: the stream could not be opened, or broke; or see `run_to_completion`.
+            ExecFailed: the stream could not be opened, or broke; or a script's output was cut short.
         """
         if read_only:  # a rollback is always attempted
             self._require_kubelet(namespace, pod)

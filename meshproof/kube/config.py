@@ -130,7 +130,7 @@ class Kubeconfig:
     """Merged kubeconfig files. An entry is validated when it is used: a broken one does not affect other contexts.
 
     Attributes:
-        path: as given to `read_kubeconfig`.
+        path: the file's path, or a list of paths as in `$KUBECONFIG`.
         entries: (section, name) -> (content, directory of its file).
     """
 
@@ -172,12 +172,15 @@ def default_kubeconfig() -> str:
 
 
 def kubeconfig_flag(path: str) -> str:
-    """Return `--kubeconfig=PATH` for kubectl and helm; with no value if `path` is the list in `$KUBECONFIG`."""
+    """Return `--kubeconfig=PATH` for kubectl and helm; with no value if `path` is the list in `$KUBECONFIG`.
+
+    The flag takes only one file. If it is empty, both tools read the list from `$KUBECONFIG`.
+    """
     return f"--kubeconfig={'' if os.pathsep in path and path == default_kubeconfig() else path}"
 
 
 def read_kubeconfig(path: str | Path) -> Kubeconfig:
-    """Read and merge kubeconfig files as kubectl does: missing ones are skipped, the first entry of a name wins.
+    """Read a kubeconfig file, or merge a list as in `$KUBECONFIG`: missing ones are skipped, a name's first entry wins.
 
     Raises:
         KubeconfigError: the message continues a sentence that begins with the path.

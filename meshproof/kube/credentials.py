@@ -75,7 +75,10 @@ class CredentialSource:
         self._issued: Credential | None = None
 
     def current(self) -> Credential:
-        """Return the user's credential, from its files or, once expired, its exec plugin. Raises KubeconfigError."""
+        """Return the user's credential, from its files or, once expired, its exec plugin. Raises KubeconfigError.
+
+        The files are read again on every call.
+        """
         static = self._static()
         if self._user.exec is None or static != Credential():  # kubectl also prefers any other credential
             return static

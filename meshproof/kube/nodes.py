@@ -29,7 +29,10 @@ def is_cordoned(node: KubeObject) -> bool:
 
 
 def became_unschedulable(node: KubeObject, *, after: datetime) -> bool:
-    """Return whether a node is cordoned, and its taint is newer than `after` or has no time yet."""
+    """Return whether a node is cordoned, and its taint is newer than `after` or has no time yet.
+
+    The taint, which has the time, is added only after `spec.unschedulable` is set.
+    """
     spec = node.get("spec") or {}
     taints = spec.get("taints") or ()
     added = next((taint.get("timeAdded") for taint in taints if taint["key"] == UNSCHEDULABLE_TAINT), "")

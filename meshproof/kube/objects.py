@@ -71,7 +71,7 @@ def reduce_node(node: KubeObject) -> KubeObject:
 
 
 def is_kept_whole(pod: KubeObject, namespaces: Collection[str]) -> bool:
-    """Return whether a pod is cached with all its fields: it is in one of the `namespaces`, or uses hostNetwork."""
+    """Return whether a pod is cached whole: it is in one of the `namespaces` or, like node agents, uses hostNetwork."""
     return pod["metadata"]["namespace"] in namespaces or bool(pod["spec"].get("hostNetwork"))
 
 

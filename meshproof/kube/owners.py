@@ -22,7 +22,10 @@ def jobs_path(namespace: str) -> str:
 
 
 def owner_job(pod: KubeObject, run: str, ttl: timedelta) -> KubeObject:
-    """Build a Job that starts no pod and expires after `ttl`, so that the run's pods that it owns are deleted too."""
+    """Build a Job that starts no pod and expires after `ttl`, so that the run's pods that it owns are deleted too.
+
+    Its template is a copy of `pod`, so that admission policies accept it.
+    """
     labels = pod["metadata"]["labels"] | {RUN: run}
     template = {"metadata": {"labels": labels, "annotations": pod["metadata"]["annotations"]}, "spec": pod["spec"]}
     return {

@@ -36,8 +36,8 @@ def require_no_reconciler(
     """Verify that no tool, such as Argo CD, would revert the scaling of a workload; return a line on its managers.
 
     Args:
-        subject: names the workload.
-        workload: with its managedFields.
+        subject: the workload's name in messages.
+        workload: a Deployment or StatefulSet, with its managedFields.
         suspended: the field managers that the user has declared as suspended.
         operator_paused: the outage stops the workload's controller, if it has one.
 

@@ -32,6 +32,7 @@ def require_recreation(
 ) -> list[Established]:
     """Verify that deleted database pods would return unchanged and with their data; return what was verified.
 
+    `scale_down` says that the outage scales the StatefulSets to zero.
     An operator's template is not compared with its pods, because no standard field holds their revision.
     """
     stateful_sets = cluster.items(f"/apis/apps/v1/namespaces/{database.namespace(cluster.region)}/statefulsets")
@@ -146,7 +147,10 @@ def _require_healthy_node(pod: KubeObject, node: KubeObject) -> None:
 
 
 def _require_schedulable(pod: KubeObject, node: KubeObject) -> str:
-    """Return the node's name, or raise PreconditionError if the pod could not be scheduled on that node again."""
+    """Return the node's name, or raise PreconditionError if the pod could not be scheduled on that node again.
+
+    It must be that node, because no other one may fit the pod.
+    """
     name = str(node["metadata"]["name"])
     subject = f"node {name} of pod {pod['metadata']['name']}"
     _require_healthy_node(pod, node)
@@ -158,7 +162,10 @@ def _require_schedulable(pod: KubeObject, node: KubeObject) -> str:
 
 
 def _require_same_image(container: KubeObject) -> str:
-    """Return a container's image, or raise PreconditionError if a restart could pull another release of its tag."""
+    """Return a container's image, or raise PreconditionError if a restart could pull another release of its tag.
+
+    Tags such as latest and v25.2 can move with each release, so a pull could be an upgrade.
+    """
     image = container["image"]
     if not _PINNED_IMAGE.search(image) and container["imagePullPolicy"] not in ("IfNotPresent", "Never"):
         raise PreconditionError(

@@ -120,7 +120,10 @@ def redact(text: str) -> str:
 
 
 def redact_log(text: str) -> str:
-    """Mask credentials in log text: as `redact` does, and also the values of fields that are named like secrets."""
+    """Mask credentials in log text: as `redact` does, and also the values of fields that are named like secrets.
+
+    Facts are not masked by such names, because there they can be label keys.
+    """
     text = redact(text)
     for pattern in _LOG_PATTERNS:
         text = pattern.sub(_mask, text)

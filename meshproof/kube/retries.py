@@ -53,7 +53,10 @@ class RequestPolicy:
         self.deadline = -math.inf
 
     def call(self, attempt: Callable[[], T], *, idempotent: bool = True) -> T:
-        """Call `attempt`, retrying transient errors, and return its result or raise its last error."""
+        """Call `attempt`, retrying transient errors, and return its result or raise its last error.
+
+        A transient error that is not retried any more gets the `gap_reason` UNOBSERVED.
+        """
         first_failure, failures, limit = math.inf, 0, self.timeout.total_seconds()
 
         def should_retry(state: RetryCallState) -> bool:

@@ -52,7 +52,7 @@ def require_durable_stores(
 
 
 def has_ephemeral_store(pod: KubeObject, database: DatabasePlan) -> bool:
-    """Return whether a data directory of a database pod is known to be lost with it. False can mean unknown."""
+    """Return whether a database pod's data is known to be lost with it. False does not mean that deletion is safe."""
     try:
         volumes = [volume for _, volume in _locate_stores(pod, database)]
     except PreconditionError:

@@ -49,9 +49,9 @@ class Transport:
     """The HTTP and WebSocket client of a kubeconfig context. Thread-safe and rate-limited; follows no redirects.
 
     Attributes:
-        server: its URL, without a trailing slash.
+        server: the API server's URL, without a trailing slash.
         ca_bundle: the CA certificates that are trusted, as PEM; "" for the system's.
-        proxy: None for a direct connection.
+        proxy: the proxy to the API server; None for a direct connection.
 
     Raises:
         KubeconfigError: the context cannot be used as kubectl would use it. The message names the setting.
@@ -233,7 +233,10 @@ class Transport:
         return {f"{section}s": [{"name": "only", section: content}] for section, content in sections.items()}
 
     def _connect(self, manager: urllib3.PoolManager, timeout: float) -> Any:
-        """Open a socket to the API server with the HTTP pool's TLS and proxy settings, for use by a WebSocket."""
+        """Open a socket to the API server with the HTTP pool's TLS and proxy settings, for use by a WebSocket.
+
+        websocket-client would apply its own proxy rules.
+        """
         pool = manager.connection_from_url(self.server)
         peer = manager.proxy or self._url
         connection: Any = pool.ConnectionCls(
@@ -275,7 +278,10 @@ def _as_utf8(header: str) -> str:
 
 
 def _consume_tls_files(settings: Configuration) -> ssl.SSLContext:
-    """Return an SSL context from the CA and client key files in `settings`, and unset them so they can be deleted."""
+    """Return an SSL context from the CA and client key files in `settings`, and unset them so they can be deleted.
+
+    No key then has to stay on disk for urllib3 to read at each connection.
+    """
     # As in Go: an intermediate CA can be the trust anchor, and a CA needs none of the extensions of strict mode.
     context = urllib3.util.create_urllib3_context(verify_flags=ssl.VERIFY_X509_PARTIAL_CHAIN)
     try:

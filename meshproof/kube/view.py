@@ -58,8 +58,8 @@ class Change:
 
     Attributes:
         at: the `time.monotonic` at which the view learnt of it.
-        before: None for a creation.
-        after: None for a deletion.
+        before: the object before the change; None for a creation.
+        after: the object after the change; None for a deletion.
     """
 
     at: float
@@ -70,9 +70,11 @@ class Change:
 class ClusterView:
     """A thread-safe watch cache of a cluster's Nodes, Pods, Services and EndpointSlices. Do not modify its objects.
 
+    Each kind is listed on its first use.
+
     Args:
-        api: the cluster.
-        namespaces: those whose pods are kept whole; see `reduce_pod`.
+        api: the cluster's API client.
+        namespaces: the namespaces whose pods keep all fields, as hostNetwork pods do. Other pods are stripped.
     """
 
     def __init__(self, api: ListerWatcher, namespaces: Collection[str]) -> None:
@@ -229,7 +231,10 @@ class Informer:
                     self._watcher = None
 
     def _watch_first_period(self, version: str) -> str:
-        """Run the first watch request and return the next resourceVersion. A 403 sets `watch_denied` and is raised."""
+        """Run the first watch request and return the next resourceVersion. A 403 sets `watch_denied` and is raised.
+
+        The 403 shows a missing permission, because the server has just answered the list request.
+        """
         try:
             version = self._watch_one_period(version)
         except ApiError as error:

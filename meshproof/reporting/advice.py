@@ -28,7 +28,7 @@ class Advisor:
     """Chooses the advice for a root cause, using the plan and the database's state at the end of the run.
 
     Attributes:
-        database: its state at the end of the run; None if the run has not looked at it.
+        database: the database's state at the end of the run; None if the run has not looked at it.
     """
 
     plan: Plan

@@ -42,20 +42,20 @@ class CheckResult:
         expected: the required state; "" if the check produced no verdict.
         subjects: the distinct subjects of the findings.
         locations: the distinct locations of those subjects.
-        gap_reason: that of the first finding, or of the error that ended the check.
-        layer: the layer assigned by the check; None means that of the requirement.
+        gap_reason: why facts are missing, from the first finding or from the error that ended the check.
+        layer: the layer assigned by the check; None means the requirement's layer.
         opt_in: not tested only because an optional feature is off.
-        needs_all_outages: that feature is `--outages all`.
+        needs_all_outages: not tested only because the run lacks `--outages all`.
         waivers: the waivers that matched a violation.
         findings: the first `MAX_FINDINGS` violations and gaps.
         repeat: the command that verifies the requirement again.
         traceback: set if the phase ended with an unexpected exception.
         started: False if the run ended before this check.
         ended: False if it did not start, or its worker was lost.
-        prerequisites: as in `Verdict`.
-        lacks_reference: as in `Verdict`.
+        prerequisites: what the user must grant before the check can run, in order.
+        lacks_reference: the verdict would be violated but for a gap in the check's reference data.
         violations: all findings of a violated verdict that are not gaps.
-        decisions: the distinct decisions of all its findings.
+        decisions: how the check's findings count for the gate (status and reason), without duplicates.
         supplementary: the other checks of its requirement suffice without it.
     """
 
@@ -490,7 +490,10 @@ def _with_causes(row: RequirementResult, violated: Sequence[Violation], topology
 
 
 def _possible_causes(row: RequirementResult, violated: Sequence[Violation]) -> Sequence[Violation]:
-    """Return the violations that may explain a requirement's result; after a failed request, those of downtime."""
+    """Return the violations that may explain a requirement's result.
+
+    After a failed request, these are only the violations that find something down. After a bug, there are none.
+    """
     if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE):
         return ()
     check = row.deciding_check

@@ -43,8 +43,8 @@ class Measured:
     """The measured values that a report's answers quote. Each is 0 or empty if its facts were not gathered.
 
     Attributes:
-        nodes: those of all clusters, including any that the run excluded.
-        probed_nodes: those whose probe pods sent to another cluster.
+        nodes: the number of nodes in all clusters, including any that the run excluded.
+        probed_nodes: the number of nodes whose probe pods sent TCP probes to another cluster.
         packet_size: the largest IP packet, in bytes, that passed every probed path between pods of two clusters.
         full_scan: whether every database pod that was scanned for ingress was scanned on all its TCP ports.
         enters_pods: whether policy was probed from the database's own pods, and not only from test pods.
@@ -104,12 +104,12 @@ def answer_questions(
     Args:
         results: the verdicts and the questions.
         plan: the content of the environment file.
-        blocking: the ids that fail the run's gate, which can be stricter than the default one.
+        blocking: the ids of the requirements that fail the run's gate, which can be stricter than the default one.
         access: the run's effective capabilities. With them, each answer says what it rests on.
         stand_ins: the components that the environment simulates.
-        outages: those of the run, for the worst RTO and the regions that were lost.
-        measured: without it, the sentences have only the numbers of the plan.
-        database: its present state, which decides the answer about survival if something is down or unreachable.
+        outages: the run's outages, for the worst RTO and the regions that were lost.
+        measured: the measured values to quote. Without them, the sentences have only the numbers of the plan.
+        database: the database's present state, which decides the survival answer if something is down or unreachable.
         file: the environment file, as the next steps name it.
         whole_run: the command that repeats the run without filters.
     """
@@ -226,7 +226,7 @@ class _Basis:
 
     @property
     def worst_undecided(self) -> RequirementResult | None:
-        """The undecided requirement with the worst verdict, and then the most prerequisites; None if there is none."""
+        """The undecided requirement with the worst verdict and most prerequisites, which tend to include the rest."""
         return max(self.undecided, key=lambda row: (row.verdict.rank, _prerequisites(row)), default=None)
 
 
@@ -294,7 +294,10 @@ def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
 
 
 def _answer_in_incident(basis: _Basis, database: PresentState, sentence: str) -> tuple[Answer, str]:
-    """Return the answer and sentence about survival during an incident: what one more loss would do now."""
+    """Return the answer and sentence about survival during an incident: what one more loss would do now.
+
+    Well-placed replicas alone do not show that.
+    """
     state = database.state
     if state.quorum.holds is False:
         return Answer.NO, "; ".join(filter(None, (database.headline, database.next_loss)))
@@ -377,7 +380,10 @@ def _gap_sentence(basis: _Basis) -> str:
 
 
 def _absence_sentence(basis: _Basis, plan: Plan) -> str:
-    """Return the answer's sentence about open ports if the plan has a database but no `policy`; otherwise ""."""
+    """Return the answer's sentence about open ports if the plan has a database but no `policy`; otherwise "".
+
+    `meshproof init` writes that section if any network policy selects the database.
+    """
     is_absent = basis.question.name == "ports" and plan.database and plan.policy is None
     return "The network policy is absent from the file, so any port may be open" if is_absent else ""
 

@@ -128,7 +128,10 @@ def _replace_symptoms(result: CheckResult, symptoms: Collection[Finding], change
 
 
 def _mark_symptoms(result: CheckResult, symptoms: Collection[Finding], change: Finding, cause: str) -> CheckResult:
-    """Return a check result whose `symptoms` follow from the requirement `cause`, with the advice of `change`."""
+    """Return a check result whose `symptoms` follow from the requirement `cause`, with the advice of `change`.
+
+    A symptom explains no other finding, refutes no answer, and shows no Kubernetes object to be wrong.
+    """
 
     def mark(finding: Finding) -> Finding:
         if finding not in symptoms:

@@ -96,7 +96,7 @@ class Report:
         stopped: why the run was stopped to protect the database, or "".
         file: the environment file, as the command line names it.
         whole_run: the command that repeats the run without filters.
-        database: its state at the end; None if the run has not looked at it.
+        database: the database's state at the end of the run; None if the run has not looked at it.
     """
 
     run: Run
@@ -160,7 +160,7 @@ class Report:
 
     @cached_property
     def probe_bytes(self) -> int:
-        """The bytes that the transfers and the loss, latency and payload probes have sent in this run."""
+        """The probe traffic, in bytes, that counts towards the run's cap: see docs/reference/areas/gray-failures.md."""
         return (
             self.family("performance", PathPerformance(())).sent_bytes
             + self.family("loss", PacketLoss()).sent_bytes
@@ -401,7 +401,7 @@ def _row_advice(row: RequirementResult) -> str:
 
 
 def _distinct_causes(report: Report) -> list[dict[str, Any]]:
-    """Return the root causes for compliance.json. Those with the same fix are merged, so that it is applied once."""
+    """Return the root causes for compliance.json, merging those with the same fix: a second run of it would fail."""
     causes: list[dict[str, Any]] = []
     for cause in report.gate.causes:
         data = _cause_data(cause, report)

@@ -98,7 +98,10 @@ def regions_of(command: Command) -> list[str]:
 
 
 def _test_output(command: str, expected: str, error: str) -> list[str]:
-    """Return shell lines that stop the script if `command` fails or, with `error`, does not print `expected`."""
+    """Return shell lines that stop the script if `command` fails or, with `error`, does not print `expected`.
+
+    A command substitution inside `test` would hide the command's failure.
+    """
     return [
         f"found=$({command})",
         f'test "$found" = {shlex.quote(expected)} || {{ echo {shlex.quote(error)} >&2; exit 1; }}',
@@ -143,7 +146,10 @@ def _upgrade_lines(upgrade: CiliumUpgrade, fleet: Fleet, inventory: Inventory) -
 
 
 def _can_connect(connect: MeshConnect, fleet: Fleet, inventory: Inventory) -> bool:
-    """Return whether `cilium clustermesh connect` can reach both clusters: in a lab, or by one kubeconfig."""
+    """Return whether `cilium clustermesh connect` can reach both clusters: in a lab, or by one kubeconfig.
+
+    Kubeconfigs are not merged, because names such as "default" can collide.
+    """
     kubeconfigs = {cluster.kubeconfig for cluster in fleet.clusters}
     has_contexts = all(fleet.cluster(region).context for region in regions_of(connect))
     return bool(_lab_name(inventory)) or (len(kubeconfigs) == 1 and has_contexts)

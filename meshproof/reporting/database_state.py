@@ -27,9 +27,9 @@ class PresentState:
     """The database's state at the end of a run, in words. `next_loss`, `canaries` and `time` are clauses, or "".
 
     Attributes:
-        state: the assessment of the last reading.
+        state: the assessment of the database's members and quorum when it was last read.
         failure: why there is no present reading: "it could not be read again: ...".
-        refusal: returns why the guard would refuse to cause a loss, apart from `state.problem`, or "".
+        refusal: returns why the outage guard would refuse a database outage, apart from `state.problem`, or "".
     """
 
     state: DatabaseState
@@ -219,7 +219,10 @@ def _whole_regions(state: DatabaseState, members: Sequence[Member]) -> list[str]
 
 
 def _describe_partition(state: DatabaseState) -> str:
-    """Return a clause that names the regions between which live members cannot connect; "" if there is none."""
+    """Return a clause that names the regions between which live members cannot connect; "" if there is none.
+
+    A standby's broken connection is left out, because it is reported with the standby's own state.
+    """
     database = state.database
     if database is None or has_primary(database):
         return ""
@@ -252,7 +255,7 @@ def _describe_losses(state: DatabaseState) -> str:
 
 
 def _name_targets(state: DatabaseState, losses: Iterable[Loss]) -> Iterator[str]:
-    """Yield what is lost in these losses, by region: member names, "any member in REGION", or the region."""
+    """Name the smallest of `losses` in each region: single members, "any member in REGION", or the region."""
     ready = grouped((member.region, member) for member in _with_liveness(state, Liveness.READY))
     for region, own in sorted(grouped((loss.region, loss) for loss in losses).items()):
         members = [loss.member for loss in own if loss.member]
@@ -270,7 +273,10 @@ def _name_effect(plan: Plan, units: Sequence[Placement]) -> str:
 
 
 def _name_tables(plan: Plan, units: Sequence[Placement]) -> str:
-    """List the tables that have data in `units`, such as "cache.sessions (exempt) and shop.orders"."""
+    """List the tables that have data in `units`, such as "cache.sessions (exempt) and shop.orders".
+
+    A hidden table is named by its key, such as /Table/110.
+    """
     tables = {owner: is_declared(plan, unit) for unit in units for owner in unit.owners}
     names = [f"{table} (exempt)" if is_exempt else table for table, is_exempt in sorted(tables.items())]
     return format_list((_OWNER_NAMES.get(name, name) for name in names), limit=MAX_TABLES)

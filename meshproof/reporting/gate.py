@@ -74,7 +74,7 @@ def _mark_of(decision: Decision, effect: GateEffect) -> Mark:
 
 
 def _mark_entries(mark: Mark, location: Location) -> list[MarkEntry]:
-    """Return a mark's entries for the regions, or pairs of regions, of a location. Nodes and pods are dropped."""
+    """Return a mark's entries for a location, by region or pair of regions, so that they do not grow with nodes."""
     sources, targets = ({place.region for place in end} for end in (location.places, location.targets))
     groups = [{region} for region in sources | targets]
     if sources and targets:
@@ -94,7 +94,7 @@ class Gate:
         today: the day (UTC) against which waivers expire.
         requested: the ids and areas given by ``--requirement``; they replace the scope.
         filters: the arguments that limit the run to some of the checks or findings.
-        mandatory: the ids that are in scope whatever the file and the command line say.
+        mandatory: the requirement ids that are in scope whatever the environment file and the command line say.
     """
 
     results: RunResults
@@ -137,7 +137,7 @@ class Gate:
         return True
 
     def _names_of(self, requirement: Requirement) -> tuple[str, ...]:
-        """Return the names by which `scope` can refer to a requirement: its id, its questions, its area and `ALL`."""
+        """Return a requirement's names in `scope`, the most specific first: its id, questions, area and `ALL`."""
         questions = (question.name for question in self.results.questions if requirement.id in question.essential)
         return (requirement.id, *questions, requirement.area, ALL)
 

@@ -48,7 +48,10 @@ def covers_environment(names: Iterable[str]) -> bool:
 
 
 def verify_checksums(folder: Path) -> list[str]:
-    """Verify a run folder against SHA256SUMS and return the listed paths. Raises ReportError on any difference."""
+    """Verify a run folder against SHA256SUMS, and return the relative paths of the listed files.
+
+    Raises ReportError if a file was modified, removed or added.
+    """
     listed = listed_digests(folder)
     try:
         found = _digests(folder, environment=covers_environment(listed))

@@ -498,7 +498,10 @@ class Compliance(_Model):
         return violated + [row for row in undecided if cause.requirement in row.follows_from]
 
     def unexplained(self, verdict: Outcome) -> list[RequirementEntry]:
-        """Return the requirements with this verdict that neither are a root cause nor follow from one."""
+        """Return the requirements with this verdict that neither are a root cause nor follow from one.
+
+        Those that fail the gate come first, and then those with the fewest possible causes.
+        """
         explained = {cause.requirement for cause in self.causes.values()}
         explained.update(row.id for cause in self.causes.values() for row in self.consequences(cause))
         rows = (row for row in self.requirements if row.verdict is verdict and row.id not in explained)

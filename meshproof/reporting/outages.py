@@ -61,7 +61,7 @@ def _files(outage: Outage, folder: Path) -> list[Path]:
 
 
 def history_as_csv(outage: Outage) -> str:
-    """Return an outage's SQL operations as CSV. Times are seconds since fault injection."""
+    """Return an outage's SQL operations as CSV, numbered by invocation. Times are seconds since fault injection."""
     origin = outage.at(Milestone.INJECTING) or outage.origin
     rows = []
     for op in (*outage.operations, *outage.finals, *outage.rereads, *outage.canaries):

@@ -44,7 +44,7 @@ class _Field(NamedTuple):
     """A labelled field of the terminal summary, with its items.
 
     Attributes:
-        rows: the limit for each item; 0 for commands and paths, which are neither wrapped nor shortened; None for
+        rows: the most rows per item; 0 for commands and paths, which are neither wrapped nor shortened; None for
             advice, which is wrapped but never shortened.
         hint: what is appended to the preceding field if there is no room for this one.
     """
@@ -308,7 +308,7 @@ def _gate_note(compliance: Compliance) -> str:
 
 
 def _causes(compliance: Compliance) -> Iterator[_Field]:
-    """Yield the summary's fields for the root causes: the first in full, and the others in short."""
+    """Yield the summary's fields for the root causes, in the order in which to fix them; only the first in full."""
     if not compliance.root_cause:
         return
     (heading, first), *others = compliance.causes.items()
@@ -381,7 +381,10 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
 
 
 def _advice(cause: RootCauseEntry, priority: _Priority) -> _Field:
-    """Return the summary's field with a cause's fix or next check."""
+    """Return the summary's field with a cause's fix or next check.
+
+    A script's impact is left to the report, unless the fix interrupts database members.
+    """
     sentences = [cause.remedy]
     if others := cause.changes[1:]:
         sentences.append(f"The report has {pluralize(len(others), 'more change')}.")

@@ -28,7 +28,10 @@ def with_unreachable(
 
 
 def _outdated(met: CheckResult, clusters: Sequence[UnreachableCluster]) -> CheckResult:
-    """Return a met check result as inconclusive, with a gap for each cluster that became unreachable meanwhile."""
+    """Return a met check result as inconclusive, with a gap for each cluster that became unreachable meanwhile.
+
+    The result may predate the loss of those clusters.
+    """
     error = "its cluster became unreachable during the run"
     gaps = [Gap(cluster.region, "the present state", error, reason=GapReason.UNOBSERVED) for cluster in clusters]
     verdict = conclude(expected=met.expected, examined=met.examined, gaps=gaps, remarks=[*met.remarks, met.reason])

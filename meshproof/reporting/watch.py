@@ -21,7 +21,7 @@ from meshproof.storage.selection import SelectedCheck
 
 
 def write_records(run: Run, fleet: Fleet, records: Sequence[Outage]) -> tuple[EvidenceRecord, ...]:
-    """Write the fleet and each record of a watch, with its timeline and tables; return the records' evidence."""
+    """Write the fleet and each record of `meshproof watch`, with its timeline and tables; return the evidence."""
     write_facts(run.fleet, fleet)
     paths = []
     for record in records:

@@ -35,7 +35,7 @@ class Disruptor:
     """Injects the one disruption that a check has declared, through the outage guard and with its preconditions.
 
     Attributes:
-        declared: the check's `disrupts`.
+        declared: the disruption that the check declares with `disrupts`; None if it declares none.
         database: returns the database client; called only if the environment has a login.
         accepted: the databases whose loss of quorum the user has accepted.
     """

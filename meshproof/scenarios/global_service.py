@@ -57,6 +57,7 @@ class GlobalServiceScenario:
     def loses_connections(self, pod: ProbePod) -> Condition:
         """Return a condition: some connections to the Service fail, as they do while a dead `pod` is a backend.
 
+        The batch of connections is large enough to hit `pod` if it is still a backend.
         A failure counts only if every other backend answers directly; otherwise the condition raises ProbeError.
         """
         backends = (*self._churn.probe_pods(on_host=False, outside=pod.region), pod)

@@ -71,7 +71,7 @@ class PodChurn:
 
     Attributes:
         run: the run label of the temporary pods. It is distinct so that they can be deleted separately.
-        dead_paths: as in `Clusters`.
+        dead_paths: the paths between nodes that the reachability matrix found dead; no reply is awaited on them.
     """
 
     dead_paths: NodePaths = frozenset()
@@ -162,7 +162,7 @@ class PodChurn:
         """Return a ready temporary pod on a node, reused or new, and delete the region's other temporary pods.
 
         Raises:
-            ProbeError: as `start` and `stop`.
+            ProbeError: the pod did not become ready, an API request failed, or a deletion timed out.
         """
         namespace, cluster = self._probe_set.namespace, self._clusters.cluster(region)
         path, reused = f"/api/v1/namespaces/{namespace}/pods", None

@@ -54,7 +54,7 @@ def health_problem(plan: Plan, database: DatabaseAdapter | None, list_pods: Call
     """Return why the database (if there is a login) or else its pods are unhealthy; "" if both are healthy.
 
     Raises:
-        PreconditionError: a reading is malformed.
+        PreconditionError: the status of the database or of its pods is malformed.
     """
     try:
         with reading("the database's health"):
@@ -137,7 +137,7 @@ def require_survival(
 
     Raises:
         QuorumLossError: a database that is not `accepted` would lose its quorum, or the placement is unknown.
-        PreconditionError: see `require_healthy`, `require_headroom` and `RestartHistory`.
+        PreconditionError: the database is unhealthy or lacks spare capacity, or a surviving pod restarted recently.
     """
     with reading("the placement of the ranges"):
         placement = replace(database.read_placement(), pods=tuple((pod.region, pod.name) for pod in list_pods()))

@@ -26,9 +26,9 @@ class Prerequisites:
     """The ids of the requirements whose findings can forbid a disruption.
 
     Attributes:
-        related: a violation refuses it, if the run has selected the check.
-        required: these are evaluated whatever is selected, and a missing fact refuses it too.
-        evaluated: related ones that are evaluated whatever is selected. Not every tier can verify them.
+        related: requirements whose violation forbids the disruption, if the run has selected their checks.
+        required: requirements that are evaluated even if not selected, and for which a gap also forbids the disruption.
+        evaluated: `related` requirements that are evaluated even if not selected. Not every tier can verify them.
     """
 
     catalogue: Catalogue

@@ -41,10 +41,10 @@ class _OwnRestarts:
     """The database pods that meshproof itself has restarted.
 
     Attributes:
-        containers: (pod UID, start time) of the containers that it has caused to start.
-        stopped: the pods, as they were before, whose successors have not been seen yet.
-        all_pods: it has created the environment, and has not seen its pods yet.
-        lagging: the regions in which it has stopped or cut off a node since it last waited for `CATCH_UP`.
+        containers: (pod UID, start time) of the containers that meshproof has caused to start.
+        stopped: the stopped pods, as they were before, whose replacements have not been seen yet.
+        all_pods: whether meshproof has created the environment, and has not seen its pods yet.
+        lagging: the regions in which meshproof has stopped or cut off a node since it last waited for `CATCH_UP`.
     """
 
     containers: tuple[tuple[str, str], ...] = ()
@@ -53,7 +53,7 @@ class _OwnRestarts:
     lagging: tuple[str, ...] = ()
 
     def with_successors(self, pods: Sequence[DatabasePod]) -> "_OwnRestarts":
-        """Return a copy that lists the containers which replaced the stopped pods, given all current pods."""
+        """Return a copy that lists the containers which replaced the stopped pods, given a healthy database's pods."""
         successors = [pod for pod in pods if self.all_pods or self._is_successor(pod, pods)]
         return _OwnRestarts((*self.containers, *map(_container, successors)), lagging=self.lagging)
 
@@ -71,8 +71,8 @@ class RestartHistory:
     """A record of the database pod restarts that a run has caused, to distinguish them from other restarts.
 
     Args:
-        file: shares the history between the processes of a run.
-        own_environment: meshproof has started the pods that run before the first outage.
+        file: the JSON file through which the processes of a run share the history; None keeps it in memory.
+        own_environment: whether meshproof has started the pods that run before the first outage.
     """
 
     def __init__(self, file: Path | None = None, *, own_environment: bool = False) -> None:
@@ -81,7 +81,10 @@ class RestartHistory:
 
     @classmethod
     def of(cls, fleet: Fleet, run: Run | None = None) -> Self:
-        """Return the restart history of `run`, or one in memory. Unless attached, initial pods count as our own."""
+        """Return the restart history of `run`, or one in memory if `run` is None.
+
+        In a lab or a provisioned environment, the initial pods may be new, and count as started by meshproof.
+        """
         return cls(run.folder / ".restarts.json" if run else None, own_environment=fleet.provider != "attach")
 
     def require_uptime(
@@ -116,10 +119,12 @@ class RestartHistory:
     def wait_for_catch_up(self, plan: Plan, lost: Collection[str], report: Callable[[str], None]) -> None:
         """Give the replicas that an earlier fault hit time to catch up, if the next fault relies on them.
 
+        Their database nodes must already have returned.
+
         Args:
-            plan: names the engine.
+            plan: names the database engine, which determines the length of the wait (`CATCH_UP`).
             lost: the regions that the next fault takes entirely, so that their lag does not matter.
-            report: called with the state of the wait.
+            report: called periodically with a progress message.
         """
         needed = [region for region in self._load().lagging if region not in lost]
         if not needed:

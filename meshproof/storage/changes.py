@@ -17,7 +17,7 @@ from meshproof.storage.serialization import from_json, to_json
 
 @dataclass(frozen=True)
 class History:
-    """The cluster changes during a run and their effects on results, as stored in changes.json."""
+    """The cluster changes during a run and their effects on results. changes.json exists only if there are any."""
 
     changes: tuple[ClusterChange, ...] = ()
     discarded: tuple[DiscardedResult, ...] = ()

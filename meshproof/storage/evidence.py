@@ -58,7 +58,7 @@ class Evidence:
         self.shared(self._folder / name)
 
     def shared(self, path: Path) -> None:
-        """Add an existing file of the run folder to this check's evidence, without copying it."""
+        """Add an existing file of the run folder to this check's evidence. Several checks may share one file."""
         record = describe_file(self._run, path)
         self.records = [*(earlier for earlier in self.records if earlier.path != record.path), record]
 

@@ -31,7 +31,10 @@ _parsed: dict[tuple[str, object], tuple[bytes, object]] = {}
 
 
 def facts_file(folder: Path, name: str) -> Path:
-    """Return the path of the JSON or gzip file of a fact family ("routing") or an outage ("outage-two-regions")."""
+    """Return the path of the JSON or gzip file of a fact family ("routing") or an outage ("outage-two-regions").
+
+    In a recording, all of these files are compressed.
+    """
     compressed = folder / f"{name}.json.gz"
     return compressed if name.startswith(_COMPRESSED) or compressed.exists() else folder / f"{name}.json"
 
@@ -91,7 +94,7 @@ def read_outage_state(folder: Path) -> str:
 
 
 def remove_markers(folder: Path) -> None:
-    """Delete the `.gathering` marker files in `folder`, which the observers of an interrupted run leave behind."""
+    """Delete the `.gathering` markers that an interrupted run's observers leave, so that `folder` stops changing."""
     for marker in folder.glob(f"*{GATHERING}"):
         marker.unlink(missing_ok=True)
 

@@ -23,8 +23,8 @@ class Run:
 
     Attributes:
         id: the folder's name: UTC time stamp, environment, and a short random id.
-        folder: absolute.
-        started: when the controller began, UTC.
+        folder: the absolute path of the run's directory.
+        started: when the run's main process began, in UTC.
     """
 
     id: str
@@ -43,7 +43,7 @@ class Run:
 
     @property
     def selection(self) -> Path:
-        """The directory in which each pytest process lists the checks that it collected, with their requirements."""
+        """The directory in which each pytest process lists its checks, to map a crashed check to its requirement."""
         return self.folder / "selection"
 
     @property

@@ -15,16 +15,16 @@ class SelectionError(MeshproofError):
 
 @dataclass(frozen=True)
 class SelectedCheck:
-    """A collected test.
+    """A check that pytest has collected.
 
     Attributes:
         requirement: the id in its `requirement` marker, if any.
         needs: the capabilities that its requirement and markers need.
-        supplementary: the other checks of its requirement suffice without it.
-        deselected: the command line excluded it.
+        supplementary: whether the other checks of its requirement suffice without it.
+        deselected: whether the command line excluded it.
         families: the fact families that it reads.
-        disruptive: it injects a fault.
-        path: its file.
+        disruptive: whether it injects a fault.
+        path: the source file that defines the check.
     """
 
     nodeid: str

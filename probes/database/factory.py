@@ -15,7 +15,10 @@ from meshproof.probes.runtime.probe_pods import ProbeSet
 def open_database(
     clusters: Clusters, probe_set: ProbeSet, dialer: Dialer | None = None, unlisted: Collection[str] = ()
 ) -> DatabaseAdapter:
-    """Return the adapter for the plan's database. It connects through probe pods or `database.access.addresses`."""
+    """Return the adapter for the plan's database. It connects through probe pods or `database.access.addresses`.
+
+    The database pods of the `unlisted` regions are not listed, and keep their planned names.
+    """
     # Imported here, because psycopg is slow to load.
     from meshproof.probes.database.cockroachdb.adapter import CockroachDB
     from meshproof.probes.database.postgresql.adapter import PostgreSQL

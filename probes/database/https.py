@@ -51,7 +51,10 @@ class HttpsResponse:
 def probe_health(
     get: Callable[[PlannedMember, str], HttpsResponse], members: Iterable[PlannedMember], paths: Sequence[str]
 ) -> tuple[HealthResponse, ...]:
-    """Request each health path from each database pod concurrently, retry a failure once, and return the responses."""
+    """Request each health path from each database pod concurrently, retry a failure once, and return the responses.
+
+    The caller must check `Tunnels.failure`, the control that tells a broken tunnel from a failing pod.
+    """
 
     def request(member: PlannedMember, path: str, first: str = "") -> HealthResponse:
         reply = get(member, path)

@@ -145,7 +145,7 @@ class DatabaseAdapter(Protocol):
         With `indexed`, reading a ledger does not scan the others, which matters after hours.
 
         Returns:
-            A warning for the report if it might not survive one, or "".
+            A warning for the report if the database might not survive a region failure, or "".
 
         Raises:
             DatabaseError: a statement failed.
@@ -164,7 +164,7 @@ class DatabaseAdapter(Protocol):
         """Return whether the database shows a fault (`DatabaseState.fault`). A refused login or query is not one."""
 
     def read_load(self) -> Sequence[NodeLoad]:
-        """Return each live node's load; empty for PostgreSQL. Raises DatabaseError if a node's load is unknown."""
+        """Return each live node's load; empty if the engine does not spread load. Raises DatabaseError if unknown."""
 
     def primary_region(self) -> str:
         """Return the region of the primary or of the workload's leaseholders; "" if unknown."""

@@ -82,7 +82,7 @@ class DeadlineConnection(psycopg.Connection[tuple[Any, ...]]):
     deadline: float = 0.0
 
     def wait(self, gen: PQGen[T], interval: float = INTERRUPT_INTERVAL_S, timeout: float | None = None) -> T:
-        """Run a psycopg operation until it ends or `deadline` passes. Ctrl-C does not cancel it on the server."""
+        """Run a psycopg operation until it ends or `deadline` passes. Unlike in psycopg, Ctrl-C sends no cancel."""
         remaining = max(0.0, self.deadline - time.monotonic())
         return waiting.wait(gen, self.pgconn.socket, interval=min(interval, INTERRUPT_INTERVAL_S), timeout=remaining)
 
@@ -144,7 +144,7 @@ class SqlSession:
     """A `DatabaseSession` over psycopg. Not thread-safe.
 
     Attributes:
-        notices: the server's since the last operation.
+        notices: the notice messages that the server has sent since the last operation began.
         setup_errors: the errors of the statements that configure and identify the session, by statement.
     """
 
@@ -216,7 +216,7 @@ class SqlSession:
         return names, rows
 
     def discard(self, text: str, *, within: timedelta) -> OperationResponse:
-        """Run a query and return only whether it succeeded, with any SQLSTATE. Rows and error texts may hold user data.
+        """Run a query and return its success and SQLSTATE. Rows and error texts are dropped, as they may hold data.
 
         A result of more than `MAX_CANARY_KIB`, a timeout or a broken connection is a failure that closes the session.
         """
@@ -302,7 +302,10 @@ class CanarySession:
 
 
 def _describe_rows(names: list[str], rows: Rows) -> str:
-    """Describe a SQL result for the log by its row count, column names and types, without values; "ok" if empty."""
+    """Describe a SQL result for the log by its row count, column names and types, without values; "ok" if empty.
+
+    The types are logged because columns and their types differ between database releases.
+    """
     if not rows:
         return "ok"
     columns = ", ".join(f"{name} {type(value).__name__}" for name, value in zip(names, rows[0], strict=True))

@@ -47,7 +47,7 @@ class Tunnels:
 
     Attributes:
         silent: endpoints that have timed out. Connections to them fail at once.
-        unused: regions from which connections fail at once, which is no `failure`.
+        unused: regions that get no tunnel. Connections from them fail at once, and `failure` does not report that.
     """
 
     silent: frozenset[Endpoint] = frozenset()
@@ -160,7 +160,10 @@ class _Tunnel(threading.Thread):
         return LOOPBACK, int(self._listeners[target].getsockname()[1])
 
     def use(self, pods: list[ProbePod]) -> None:
-        """Relay through these pods from now on, and abort the exec stream if its pod is not among them."""
+        """Relay through these pods from now on, and abort the exec stream if its pod is not among them.
+
+        The stream to a pod whose node has failed would not end by itself.
+        """
         self._pods = deque(pods)
         if (stream := self._stream) and self._relay_pod not in pods:
             stream.abort()

@@ -109,7 +109,7 @@ class FlowProber:
 
     Args:
         clusters: the clusters.
-        probes_on: returns probe pods that include those on some nodes; the node "" is any node of its region.
+        probes_on: returns a probe set that covers the given (region, node) pairs; the node "" means any node.
     """
 
     def __init__(self, clusters: Clusters, probes_on: Callable[[set[NodeKey]], ProbeSet]) -> None:
@@ -347,7 +347,10 @@ class FlowProber:
         return sample
 
     def _resolve(self, source: FlowEndpoint, namespace: str, name: str) -> list[IPv4Address] | str:
-        """Resolve a name from the `source` pod, with its search list. Return the IPv4 addresses, or why it failed."""
+        """Resolve a name from `source` as `dnsPolicy: ClusterFirst` would. Return its IPv4 addresses, or why it failed.
+
+        Raises ProbeError if the query is inconclusive, or the name has only IPv6 addresses.
+        """
         assert source.pod is not None
         region = self._plan.region(source.pod.region)
         domain = region.cluster_domain
@@ -412,7 +415,10 @@ class FlowProber:
     def _count_losses(
         self, planned: Sequence[tuple[DeclaredFlow, FlowAttempt]], trials: Sequence[FlowTrial]
     ) -> Iterator[FlowAttempt]:
-        """Yield the attempts, adding to each open TCP flow how many of several extra handshakes went unanswered."""
+        """Yield the attempts, adding to each open TCP flow how many of several extra handshakes went unanswered.
+
+        A single handshake would hide loss, because TCP retransmits.
+        """
         indexes = {probe.trial for flow, probe in planned if flow.protocol == "tcp" and not flow.closed}
         by_source = grouped(
             (trial.source, index)
@@ -504,7 +510,10 @@ class FlowProber:
         return {self._add(probe_participant(self._clusters.fleet, pod, probes), pod): pod for pod in pods}
 
     def _add(self, participant: Participant, pod: ProbePod | None = None) -> int:
-        """Register a participant as a source or target of probes, unless it is known, and return its index."""
+        """Register a participant as a source or target of probes, unless it is known, and return its index.
+
+        A target without an agent may be a DNS server, so it gets a name to query as its identity.
+        """
         identity = (
             pod.identity if pod else self._plan.region(participant.region or self._clusters.regions[0]).api_service_name
         )
@@ -551,7 +560,10 @@ def _in_pod_network(pod: KubeObject) -> bool:
 
 
 def _sample(pods: Sequence[KubeObject], count: int) -> list[KubeObject]:
-    """Return the first `count` pods in the pod network, plus one per other workload. Raises ProbeError if none is."""
+    """Return the first `count` pods in the pod network, plus one pod of each further workload.
+
+    Raises ProbeError if `pods` has only pods that use the host network or lack an IPv4 address.
+    """
     sample: list[KubeObject] = []
     workloads = set()
     for pod in filter(_in_pod_network, pods):

@@ -110,7 +110,7 @@ def observe_components(clusters: Clusters, probe_set: ProbeSet) -> Components:
 
 
 def read_datapath(region: str, node: str, links: Sequence[NetworkDevice]) -> Datapath:
-    """Infer a node's routing mode and encapsulation from its network devices. Only tunnels that are up count."""
+    """Infer a node's datapath from its devices. A tunnel that is down, like the fallback tunl0, does not count."""
     tunnel = next((link for link in links if link.kind in TUNNEL_KINDS and link.up), None)
     return Datapath(
         region=region,

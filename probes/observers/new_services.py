@@ -50,7 +50,7 @@ class Attempt:
 
 @dataclass
 class Follower:
-    """A node or DNS pod that is polled until it knows a new Service. `ask` makes attempt number N."""
+    """A node or DNS pod, polled until it knows a new Service. `ask(n)` makes attempt n, or raises ProbeError."""
 
     state: ServicePropagation
     ask: Callable[[int], Attempt]

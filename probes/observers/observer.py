@@ -91,16 +91,16 @@ def observer(
     family are inconclusive.
 
     Args:
-        name: the name of the family, and of the fixture that provides its facts.
-        phase: when it starts.
-        after: further families that must be finished first, if the run gathers them at all.
-        network: whether it sends bulk traffic or needs a quiet path. The scheduler keeps the two apart.
-        cross_region: it sends many probes between regions, so it waits until the dead paths are known.
-        needs_database: it waits for a database that has just been started.
+        name: the name of the fact family, and of the fixture that provides its facts.
+        phase: the phase of the run in which the observer starts.
+        after: other fact families that must be finished first, if the run gathers them at all.
+        network: whether the observer sends bulk traffic or needs a quiet path. The scheduler keeps the two apart.
+        cross_region: the observer sends many probes between regions, so it waits until unreachable nodes are known.
+        needs_database: the observer waits for a database that has just been started.
         needs: capabilities without which its checks are not tested and its rules are not granted. They set its tier:
             none for read-only, "probe-pods" for probes, "cni-agents" for node-access, and "secrets".
-        rbac: its permissions beyond those for the probe pods, or a function that returns them for one cluster.
-        depends_on: if one of these objects changes meanwhile and a check fails, the function is called again.
+        rbac: the permissions needed beyond those for probe pods, or a function that returns them for one cluster.
+        depends_on: the cluster objects behind the facts. If one changes and a check fails, the observer runs again.
         covers_run: its facts are the history of the run, not a state. It is gathered again after every repetition, is
             no precondition of an outage, and is empty if a recording lacks it, so all its fields need defaults.
 

@@ -39,7 +39,10 @@ Replies = Mapping[tuple[str, str], bool | None]
 
 
 def ask_other_regions(clusters: Clusters, probe_set: ProbeSet, region: str) -> UnreachableCluster:
-    """Probe a region's nodes, pods, Services, DNS and database from the other regions, and return which answer."""
+    """Probe a region's nodes, pods, Services, DNS and database from the other regions, and return which answer.
+
+    A region whose probes cannot be sent gives no evidence.
+    """
     sources = {pod.region: pod for pod in reversed(probe_set.on_pods()) if pod.region != region}
 
     def ask(cluster: Cluster, source: str) -> Replies:
@@ -50,7 +53,10 @@ def ask_other_regions(clusters: Clusters, probe_set: ProbeSet, region: str) -> U
 
 
 def judge_replies(region: str, by_source: Mapping[str, Replies]) -> UnreachableCluster:
-    """Return which parts of `region` (nodes, DNS and so on) answered other regions, and which were provably silent."""
+    """Return which parts of `region` (nodes, DNS and so on) answered other regions, and which were provably silent.
+
+    Silence counts only against a control, which is a third region or, if there is none, the source region itself.
+    """
     answering: set[str] = set()
     silent: set[str] = set()
     sources: set[str] = set()
@@ -79,7 +85,7 @@ def _is_silent(replies: Replies, region: str, part: str, controls: Collection[st
 
 @dataclass(frozen=True)
 class _Prober:
-    """A pod's liveness probes of regions. Each returns whether a part answered, or None if it could not be asked."""
+    """A pod's liveness probes. Each returns whether a part answered (None if not asked), or raises ProbeError."""
 
     fleet: Fleet
     cluster: Cluster

@@ -58,7 +58,7 @@ class ServicePath:
 def sample_services(
     clusters: Clusters, pods: Iterable[ProbePod], paths: Iterable[ServicePath]
 ) -> tuple[tuple[ServiceSample, ...], list[Gap]]:
-    """Send repeated requests on each path from its node's probe pod. Return the samples, and gaps for the rest."""
+    """Send repeated requests on each path from its node's probe pod. Errors and unreachable paths become gaps."""
     planned = grouped((path.node_paths.isdisjoint(clusters.dead_paths), path) for path in dict.fromkeys(paths))
     batch: Batch[ServicePath, ServiceSample] = clusters.measurements.begin(
         planned.get(True, ()),

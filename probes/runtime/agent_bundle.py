@@ -63,7 +63,10 @@ def agent_modules(entry: str = AGENT) -> dict[str, str]:
 
 
 def agent_program(entry: str = AGENT) -> bytes:
-    """Return the bytes that make `BOOT` run the module `entry` in a pod: its compressed bytecode and source."""
+    """Return the bytes that make `BOOT` run the module `entry` in a pod: its compressed bytecode and source.
+
+    They are the magic number, the bytecode and the source, in that order, each prefixed with its length.
+    """
     with _COMPILE_LOCK:
         return _compile_program(entry)
 

@@ -137,7 +137,7 @@ def run_probe(
     """Run operations in a probe pod, with its own listener as the positive control.
 
     Raises:
-        ProbeError: as `run_agent`, or the control probe failed.
+        ProbeError: the pod is gone, the agent failed or timed out, or the control probe failed.
     """
     run = run_agent(
         cluster, pod.namespace, pod.name, operations, within=within, control=pod.self_check, enter=pod.enters
@@ -157,7 +157,10 @@ def run_operation(
 def run_without_control(
     cluster: CommandExecutor, pod: ProbePod, operation: Operation[Result], *, within: timedelta | None = None
 ) -> Result:
-    """Run one agent operation in a probe pod, without a positive control, and return its result. Raises ProbeError."""
+    """Run one agent operation in a probe pod, without a positive control, and return its result. Raises ProbeError.
+
+    It is for operations that need no control, and for starting the listeners that controls use.
+    """
     return cast(
         Result, _checked(pod, run_agent(cluster, pod.namespace, pod.name, [operation], within=within, enter=pod.enters))
     )

@@ -59,21 +59,22 @@ class Clusters:
         run_id: the run that owns the objects created through these clients.
         created: when the clients were created; in the controller, at the start of the run.
         networks: fetches the cloud's VPC facts on demand.
-        policies: returns the family `policies` if the run has gathered it already.
-        reachability: waits for the family `reachability`, and returns it if the run gathers it.
-        database_condition: waits for the run's decision. Call it before writes, bulk transfers and full port scans.
-        port_scan_width: a value of `ScanWidth`.
-        deadline: the `time.monotonic` after which no server is waited for; see `RequestPolicy`.
-        known_to_respond: other clients have reached the servers, so they are waited for from the first request on.
-        before_delete: see `Cluster`.
-        read_unreachable: returns the clusters that any process of the run has given up on; see `unreachable`.
+        policies: returns the network policy facts if the run has gathered them already, or else None.
+        reachability: waits for the reachability matrix and returns it; None if the run does not gather it.
+        database_condition: waits until it is known whether the database is degraded, and returns its condition. Call it
+            before writes, bulk transfers and full port scans.
+        port_scan_width: the value of `--port-scan`, which says how many ports are scanned.
+        deadline: the `time.monotonic` value after which requests no longer wait for an unavailable API server.
+        known_to_respond: other clients have reached the API servers, so even the first request waits for them.
+        before_delete: called with the API path of each object that is about to be deleted.
+        read_unreachable: returns the clusters that any process of the run has given up on.
         pod_ip_lock: returns the lock to hold while test pods start on a region's last node.
-        bulk_traffic: returns the reservation to hold while sending it, for an observer that mostly sends none.
-        probe_rate: to be waited for before each of many nodes sends probes; `transfer_rate` likewise for transfers.
+        bulk_traffic: returns the network reservation that an otherwise light observer holds while sending bulk traffic.
+        probe_rate: the rate limit to wait for before each of many nodes sends probes; `transfer_rate` for transfers.
         repetition: how often facts have been gathered again, because the clusters changed.
-        measurements: what a repetition need not send again; see `with_measurements`.
-        dead_paths: the result of `find_dead_paths`, for an observer that starts after the reachability matrix. It need
-            not wait for a reply on these paths, because the run fails by them already.
+        measurements: an observer's cached results, which it need not measure again when its facts are gathered again.
+        dead_paths: the (source, target) nodes between whose pods every reachability probe was lost. An observer that
+            starts after those probes need not wait for replies on these paths, because they already fail the run.
     """
 
     port_scan_width = "sample"
@@ -105,7 +106,10 @@ class Clusters:
         self.transfer_rate = TrafficLimit(TRANSFER_RATE, self._cancelled.wait)
 
     def with_measurements(self, measurements: MeasurementCache) -> Self:
-        """Return a copy that shares these clients but has its own cache of measurements, for one observer."""
+        """Return a copy that shares these clients but has its own cache of measurements, for one observer.
+
+        Other users of the clients, such as outages, get no cached result.
+        """
         clusters = copy(self)
         clusters.measurements = measurements
         return clusters
@@ -192,7 +196,7 @@ class Clusters:
     def each_client(
         self, pods: Iterable[ProbePod], task: Callable[[Cluster, ProbePod], R]
     ) -> list[tuple[ProbePod, R | ProbeError]]:
-        """Run a task per pod, starting `CLIENTS_PER_SECOND` per region; return (pod, result or ProbeError)."""
+        """Run a task that loads shared servers per pod, at `CLIENTS_PER_SECOND`; return (pod, result or ProbeError)."""
         turns = {region: TokenBucket(CLIENTS_PER_SECOND, burst=MAX_CONCURRENT_EXECS) for region in self.regions}
 
         def in_turn(cluster: Cluster, pod: ProbePod) -> R:

@@ -121,7 +121,8 @@ def cilium_namespace(cluster: Cluster) -> str:
 def namespace_of_agents(cluster: Cluster, pods: Iterable[KubeObject]) -> str:
     """Return the namespace of the Cilium agents, which are those of `pods` with hostNetwork; the default if none.
 
-    Among several, `cni.namespace` is preferred, and then the default.
+    Any tenant can copy the agents' label, but not hostNetwork. Among several namespaces, `cni.namespace` is preferred,
+    and then the default.
     """
     namespaces = {str(pod["metadata"]["namespace"]) for pod in pods if pod["spec"].get("hostNetwork")}
     planned = cluster.plan.cni_settings.namespace if isinstance(cluster, ObservedCluster) else None

@@ -113,7 +113,7 @@ def deploy(clusters: Clusters, per_node: int = 1) -> ProbeSet:
     names another namespace.
 
     Raises:
-        ProbeError: as `wait_ready`; the created objects are deleted first.
+        ProbeError: no pod became ready in time. The created objects are deleted first.
     """
     probe_set = create_probe_pods(clusters, per_node)
     try:
@@ -234,7 +234,10 @@ def with_outcomes(
 
 
 def _faulty_nodes(failed: Mapping[ProbePod, ProbeError], ready: Iterable[ProbePod]) -> dict[NodeKey, UnprobedNode]:
-    """Return the nodes that are to blame for a probe pod not starting, as opposed to a setting in `probes`."""
+    """Return the nodes that are to blame for a probe pod not starting, as opposed to a setting in `probes`.
+
+    A node is to blame if the pod's state is a node fault, or if a pod of the same kind runs elsewhere.
+    """
     working_kinds = {(pod.on_host, pod.client_only) for pod in ready}
     nodes: dict[NodeKey, UnprobedNode] = {}
     for pod, error in failed.items():
@@ -262,7 +265,7 @@ def _pod_gap(pod: ProbePod, error: ProbeError) -> Gap:
 def restore(clusters: Clusters, probe_set: ProbeSet) -> ProbeSet:
     """Return the probe set with current pod addresses and restarted listeners, for use after a node reboot.
 
-    A pod that does not recover is left out. Raises ProbeError as `wait_ready`.
+    A pod that does not recover is left out. Raises ProbeError if none does, unless the nodes' state explains that.
     """
     pending = replace(probe_set, pods=tuple(replace(pod, address=None) for pod in probe_set.pods))
     # Until its kubelet reports again, the API shows a pod as ready at its old address.
@@ -470,7 +473,7 @@ def _needed_nodes(fleet: Fleet, cluster: Cluster) -> set[str]:
 
 
 def _cordoned_node(cluster: Cluster, name: str) -> KubeObject | None:
-    """Return the current Node object, bypassing the cache, if the node is cordoned; otherwise None."""
+    """Return the Node object if it is cordoned, or else None. It bypasses the cache, which may lack the cordon."""
     nodes = cluster.items("/api/v1/nodes", fieldSelector=f"metadata.name={name}")
     return next((node for node in nodes if node["metadata"]["name"] == name and is_cordoned(node)), None)
 
@@ -490,7 +493,10 @@ def pods_for(fleet: Fleet, region: str, node: str, run: str, per_node: int, *, m
 
 
 def default_priority(fleet: Fleet, cluster: Cluster) -> KubeObject:
-    """Return {"priorityClassName": NAME} if the class from `meshproof rbac` exists and no other is set, or else {}."""
+    """Return {"priorityClassName": NAME} if the class from `meshproof rbac` exists and no other is set, or else {}.
+
+    Raises ApiError.
+    """
     if not fleet.pod_settings.priority_class:
         with suppress_status(HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):
             cluster.get(f"/apis/scheduling.k8s.io/v1/priorityclasses/{own_priority_class(fleet)}")
@@ -712,7 +718,7 @@ class PodState:
         return self.problem is not None and self.problem.state is State.KUBELET_SILENT
 
     def omits_cause_of(self, earlier: "PodState") -> bool:
-        """Return whether this state is ImagePullBackOff after an `earlier` ErrImagePull, whose message says more."""
+        """Return whether this is ImagePullBackOff after an `earlier` ErrImagePull, whose error older kubelets omit."""
         return "ImagePullBackOff" in self.waiting and "ErrImagePull" in earlier.waiting
 
     def as_error(self) -> ProbeError:

@@ -67,7 +67,7 @@ def suspect_kubelet(cluster: Cluster, pod: ProbePod) -> KubeletUnreachable | Non
 
 
 def _unreachable(cluster: Cluster, pod: ProbePod) -> KubeletUnreachable | None:
-    """Return an error if a pod is Ready but no command can run in it, and otherwise None. Raises ApiError."""
+    """Return an error if no command runs in a Ready pod although the API server answers, or None. Raises ApiError."""
     error = _ping_error(cluster, pod, cluster.policy.timeout)
     if not error or not is_ready(cluster.get(f"/api/v1/namespaces/{pod.namespace}/pods/{pod.name}")):
         return None

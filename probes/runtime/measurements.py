@@ -20,7 +20,7 @@ class Measurement:
 
     Attributes:
         key: what is sent, and between which pods. It is unique within one observation of a fact family.
-        target: None for a name or a Service, which can depend on any region.
+        target: the destination node; None for a DNS name or a Service, which can depend on any region.
     """
 
     key: Hashable
@@ -42,7 +42,7 @@ class Batch(Generic[Item, Result]):
     """The items that an observer measures together, divided into those with a reusable result and the rest.
 
     Attributes:
-        kept: the results of an earlier observation that still stand.
+        kept: the results of an earlier observation that can be reused.
         pending: the other items, in their order. The observer measures these, and calls `record`.
     """
 
@@ -98,9 +98,9 @@ class MeasurementCache:
         """Return a batch that divides `items` into those with a reusable result and those to measure. Thread-safe.
 
         Args:
-            items: what the observer would measure.
+            items: what the observer would measure. The two functions are called only if the observation is repeated.
             describe: identifies an item across observations, in which the indexes of pods can differ.
-            passed: whether no check can object to a result. Such a result needs no excuse, so it stands.
+            passed: returns whether every check would accept a result. Such a result is reused despite cluster changes.
         """
         batch = Batch(items, describe, passed, self._standing)
         if self._dependency:
@@ -108,6 +108,9 @@ class MeasurementCache:
         return batch
 
     def prepare_repetition(self, changes: Sequence[ClusterChange]) -> None:
-        """Decide which recorded results the next observation can reuse, given all cluster changes so far."""
+        """Decide which recorded results the next observation can reuse, given all cluster changes so far.
+
+        All results are decided anew each time, because the API server can report a change late.
+        """
         if dependency := self._dependency:
             self._standing = dict(pair for batch in self._batches for pair in batch.standing(changes, dependency))

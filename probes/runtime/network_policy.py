@@ -80,10 +80,10 @@ def network_policies(
     """Build the namespaced network policies that admit the traffic of a run's own pods in one region.
 
     Args:
-        fleet: without the capability for probe pods, there are none.
+        fleet: the environment. If it does not allow probe pods, no policy is built.
         region: selects the namespace of the client pods.
         only: the (namespace, direction) pairs to admit; by default all.
-        engine: whose policy kind to use; by default that of the planned CNI.
+        engine: the CNI whose kind of network policy to build; by default the planned CNI.
         calico_group: the API group for Calico's kind.
         api_servers: the endpoints of the Service `kubernetes`, which may be outside the mesh.
         overriding: the user has consented to precedence over Calico's Deny rules.
@@ -143,7 +143,10 @@ def _allowances(fleet: Fleet, region: str, api_servers: Sequence[Destination]) -
 
 
 def _destinations(plan: Plan) -> Iterator[Destination]:
-    """Yield the destinations of probes outside the mesh: DNS (at any address), the egress target and flow targets."""
+    """Yield the destinations of probes outside the mesh: DNS (at any address), the egress target and flow targets.
+
+    DNS has no address, because only a Corefile lists the servers.
+    """
     yield Destination("UDP", DNS_PORT)
     yield Destination("TCP", DNS_PORT)
     if plan.egress:
@@ -155,7 +158,10 @@ def _destinations(plan: Plan) -> Iterator[Destination]:
 
 
 def _in_vpcs(plan: Plan, api_servers: Sequence[Destination]) -> Iterator[Destination]:
-    """Yield the SQL port, and the API server's ports unless its endpoints are known, at each non-node VPC CIDR."""
+    """Yield the SQL port, and the API server's ports unless its endpoints are known, at each non-node VPC CIDR.
+
+    A load balancer for SQL, and the API server, may be at an unknown address there.
+    """
     ports = [*([plan.database.sql_port] if plan.database else []), *([] if api_servers else API_SERVER_PORTS)]
     for cidr in plan.underlay_cidrs:
         if cidr not in plan.node_cidrs:

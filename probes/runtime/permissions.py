@@ -142,7 +142,10 @@ class RbacScope:
 
 
 def installed_name(installation: str, name: str) -> str:
-    """Return `name` with the namespace `installation` appended, unless that is the default, "meshproof"."""
+    """Return `name` with the namespace `installation` appended, unless that is the default, "meshproof".
+
+    Installations in different namespaces then do not replace each other's objects.
+    """
     return name + ("" if installation == "meshproof" else f"-{installation}")
 
 
@@ -260,7 +263,10 @@ def _database_outage_rules(scope: RbacScope) -> Iterator[RbacRule]:
 
 
 def _mounted_secret_rules(scope: RbacScope) -> Iterator[RbacRule]:
-    """Yield the optional permissions to read the database pods' Secrets. Without them, a kill is refused."""
+    """Yield the optional permissions to read the database pods' Secrets. Without them, a kill is refused.
+
+    They reveal nothing new, because exec into these pods shows the same Secrets.
+    """
     if scope.has(Capability.SECRETS):  # that tier lists them all
         return
     database, names = database_of(scope.fleet.plan), scope.names.secrets

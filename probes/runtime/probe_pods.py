@@ -26,11 +26,11 @@ class ProbePod:
     Attributes:
         on_host: it uses hostNetwork and represents the node.
         sink_port: the TCP port for bulk transfers.
-        family: the IP version of its listeners and probes; see `over_ipv6`.
+        family: the IP version of its listeners and probes, 4 or 6.
         client_only: it runs in the client role's namespace, and only connects to the database.
         may_enter: it uses hostNetwork and may enter the network namespaces of the node's pods.
-        workload: the name of the pod in whose network namespace it acts; see `inside`.
-        is_client: False in a region that has `client_only` pods instead.
+        workload: the name of the pod from whose network namespace it probes; "" for its own.
+        is_client: it may act as a database client; False in a region that has `client_only` pods instead.
     """
 
     region: str
@@ -50,7 +50,10 @@ class ProbePod:
     is_client: bool = True
 
     def inside(self, name: str, address: IPv4Address, ipv6_address: IPv6Address | None = None) -> ProbePod:
-        """Return a copy of this probe pod that probes from the network namespace of the pod `name` on its node."""
+        """Return a copy of this probe pod that probes from the network namespace of the pod `name` on its node.
+
+        The copy has no listeners. Only a probe pod with `may_enter` has the privileges for this.
+        """
         return ProbePod(
             self.region, self.node, self.namespace, self.name, False, address, ipv6_address=ipv6_address, workload=name
         )
@@ -66,7 +69,10 @@ class ProbePod:
         return str(self.address) if self.workload else None
 
     def over_ipv6(self, plan: Plan) -> ProbePod:
-        """Return a copy of the pod that uses IPv6. Raises ProbeError unless it has an address in `ipv6_pod_cidr`."""
+        """Return a copy of the pod that uses IPv6. Raises ProbeError unless it has an address in `ipv6_pod_cidr`.
+
+        Its IPv6 listeners have yet to be started.
+        """
         cidr = plan.region(self.region).ipv6_pod_cidr
         if cidr is None or self.ipv6_address is None or self.ipv6_address not in cidr:
             raise ProbeError(f"expected an address in ipv6_pod_cidr {cidr}, found {self.ipv6_address or 'none'}")
@@ -139,9 +145,9 @@ class ProbeSet:
         gaps: the pods that are missing because of a request or a setting of the run, and the regions that have none.
         ttl: the pods' lifetime.
         unprobed: the nodes that can run no probe pod. NET-ADDR-013 reports them, so they are not in `gaps`.
-        generation: increases when the probes that last through the run have to start again.
+        generation: a counter that increases when the continuous background probes have to be restarted.
         checked: when lost pods were last replaced.
-        is_temporary: they belong to one check, so a failure to start them says nothing about the rest of the run.
+        is_temporary: the pods belong to one check, so a failure to start them says nothing about the rest of the run.
     """
 
     run: str

@@ -41,7 +41,7 @@ PRIORITY = -1000
 """The probe pods' priority. Any ordinary pod preempts them. Below -10, Cluster Autoscaler keeps no node for them."""
 
 QUOTA_RUNS = 3
-"""The number of concurrent runs that the quotas allow: the nightly run, a watch and an outage."""
+"""The number of concurrent runs that the quotas allow: the nightly run, `meshproof watch` and an outage."""
 
 DELETION_TIMEOUT = timedelta(seconds=60)
 
@@ -132,7 +132,7 @@ def rbac_objects(
 ) -> Iterator[KubeObject]:
     """Yield the ServiceAccounts, then a Role or ClusterRole and its binding for each scope of each role.
 
-    `others` exist already, and get the roles of `account` too.
+    `others` are ServiceAccounts that exist already, and get the roles of `account` too.
     """
     timer = Account(fleet.outage_namespace, TIMER_ACCOUNT)
     for subject in dict.fromkeys(timer if role.for_timer else account for role in roles):
@@ -208,7 +208,9 @@ def _admission_values(fleet: Fleet, roles: Sequence[FeatureRole]) -> dict[str, o
 
 
 def apply(cluster: Cluster, installation: str, objects: Sequence[KubeObject]) -> list[str]:
-    """Create or update `objects`, then delete all other RBAC, admission and quota objects of `installation`.
+    """Create or update `objects`, then delete the other objects of `installation`, except its Namespace.
+
+    Network policies are left to `apply_network_policies`.
 
     Returns:
         The deleted objects, as "KIND NAME".

@@ -41,7 +41,7 @@ def replace_lost_pods(
 
     Args:
         clusters: the clusters.
-        probe_set: a set that is ready.
+        probe_set: the run's probe pods, after they have started.
         redeploy: also try the nodes again on which a pod has failed to start, and replace the hostNetwork pods of nodes
             to which a workload has moved. That can take long, and interrupts measurements.
         avoid: the names of nodes that are to have no pods.
@@ -84,7 +84,8 @@ def intact_pods(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster) -> list[Pro
 def misses_workloads(clusters: Clusters, probe_set: ProbeSet) -> bool:
     """Return whether a workload to probe from runs on a node whose probe pod lacks the privileges to enter it.
 
-    That happens if the workload was scheduled after the probe pods. A cluster that cannot be read does not count.
+    That happens if the workload was scheduled after the probe pods; `replace_lost_pods` with `redeploy` corrects it.
+    A cluster that cannot be read does not count.
     """
 
     def misses(cluster: Cluster) -> bool:
@@ -135,7 +136,10 @@ def _place(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster, *, redeploy: boo
 def _still_faulty(
     probe_set: ProbeSet, region: str, listed: Iterable[KubeObject], *, redeploy: bool
 ) -> dict[str, UnprobedNode]:
-    """Return, by name, the nodes on which a probe pod has failed to start and no new one is to be tried."""
+    """Return, by name, the nodes on which a probe pod has failed to start and no new one is to be tried.
+
+    The pods that did not start are kept, because they show when a node has recovered.
+    """
     stuck = {pod["spec"]["nodeName"] for pod in listed if not deploy.pod_state(pod).address}
     local = (node for node in probe_set.unprobed if node.region == region)
     tried = (node for node in local if node.problem.state is not State.NODE_NOT_READY)

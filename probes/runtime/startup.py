@@ -28,9 +28,9 @@ class Startup:
     """The result of starting a run's probe pods, which is provisional while some kubelets have not responded.
 
     Attributes:
-        assumed: the probe pods if the kubelets that have not responded never do.
-        final: the result of `deploy.wait_ready`, which may still be running.
-        suspected_regions: those whose clients have `suspected_kubelets`.
+        assumed: the provisional probe set, which assumes that the silent kubelets will never respond.
+        final: the probe set once every pod has started or timed out; it may still be pending.
+        suspected_regions: the regions with a kubelet that seems unreachable from the API server.
     """
 
     assumed: ProbeSet
@@ -38,7 +38,10 @@ class Startup:
     suspected_regions: frozenset[str] = frozenset()
 
     def await_final(self, clusters: Clusters) -> ProbeSet:
-        """Wait for the final probe set and return it. Raises ProbeError, or CancelledError if the run is cancelled."""
+        """Wait for the final probe set and return it. Raises ProbeError, or CancelledError if the run is cancelled.
+
+        It also clears the clusters' `suspected_kubelets`.
+        """
         while not wait([self.final], timeout=_CANCEL_INTERVAL.total_seconds()).done:
             if clusters.cancelled:
                 raise CancelledError
@@ -61,7 +64,7 @@ def start_probe_pods(clusters: Clusters, created: ProbeSet, executor: Executor) 
     """Wait until each created probe pod has started, has failed, or is on a node whose kubelet does not respond.
 
     Raises:
-        ProbeError: as `deploy.wait_ready`.
+        ProbeError: no pod became ready in time, and the state of the nodes does not account for that.
     """
     updates: SimpleQueue[ProbePod | None] = SimpleQueue()
     final = executor.submit(deploy.wait_ready, clusters, created, on_started=updates.put)

@@ -75,6 +75,8 @@ class SharedTable(Generic[T]):
     def read(self, known: str, output: str, parse: Callable[[str], Iterable[T]]) -> Buckets[T]:
         """Return a node's parsed table from its `output`, taking from the cache the parts that were in `known`.
 
+        `parse` is called with the lines of each part (bucket) that is not cached yet.
+
         Raises:
             ExecFailed: a bucket is missing or has a digest that was not offered.
             Exception: whatever `parse` raises.
@@ -121,7 +123,10 @@ def _digest(bucket: str) -> str:
 
 
 def _boundaries(rows: Iterable[str], size: int) -> list[str]:
-    """Return the row prefixes at which to split a table of `size` bytes into buckets, to transfer the least."""
+    """Return the row prefixes at which to split a table of `size` bytes into buckets, to transfer the least.
+
+    The boundaries and digests, about 50 bytes per bucket, then cost as much as sending two buckets.
+    """
     ordered = sorted(set(rows))
     step = len(ordered) // (isqrt(size // 25) + 1) + 1
     cuts = list(pairwise(ordered))[step - 1 :: step]

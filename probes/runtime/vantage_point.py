@@ -53,7 +53,10 @@ class SshFailed(ExecFailed):
 
 
 def ssh_port_outcome(vantage_point: VantagePoint, stderr: str) -> ProbeOutcome:
-    """Return what ssh's error output shows about the host's SSH port: refused, dropped or inconclusive."""
+    """Return what ssh's error output shows about the host's SSH port: refused, dropped or inconclusive.
+
+    Only a failed TCP connection to the host itself, and not to a jump host, is conclusive.
+    """
     direct = _DIRECT_CONNECT.search(stderr)
     if direct and _ssh_hops(vantage_point) > 1:
         last_hop = takewhile(lambda argument: PurePath(argument).name != SSH, reversed(vantage_point.command))

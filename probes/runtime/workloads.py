@@ -57,7 +57,8 @@ def has_database_role(pod: KubeObject, plan: Plan) -> bool:
 def lasting_pods(pods: Iterable[KubeObject], role: PolicyRole, clusters: Clusters) -> list[KubeObject]:
     """Return a role's pods; when an observation is repeated, without those that may soon disappear.
 
-    Those are the pods that were created during the run. A controller's successors are tried in the first repetition.
+    It omits the pods created during the run, except database pods and, in the first repetition, the pods of a
+    ReplicaSet, DaemonSet or StatefulSet.
     """
     if not clusters.repetition or role.name == DATABASE:
         return list(pods)
@@ -101,13 +102,16 @@ def flow_sources(plan: Plan, region: str) -> set[PolicyRole | None]:
 
 
 def namespace_of_test_pod(fleet: Fleet, role: PolicyRole | None) -> str:
-    """Return the namespace for a role's test pod: the role's own if it has no labels, else that of all test pods."""
+    """Return the namespace for a role's test pod: the role's own if it has no labels, else that of all test pods.
+
+    In the role's own namespace, a pod with the role's labels would become a backend of its Services.
+    """
     policy = fleet.plan.policy
     return role.namespaces[0] if role and not role.labels else (policy and policy.namespace) or fleet.probe_namespace
 
 
 def nodes_to_enter(fleet: Fleet, cluster: Cluster) -> set[str]:
-    """Return the nodes that run a database pod or a flow's source pod; none unless workload probes are enabled.
+    """Return the nodes of the database's pods, its clients and the sources of flows; none without workload probes.
 
     Only on these nodes does a probe pod get the privileges to enter other pods' network namespaces. Raises ApiError.
     """

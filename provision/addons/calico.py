@@ -80,7 +80,10 @@ def _chart_metadata(cluster: AddonCluster, chart: Chart) -> Manifest:
 
 
 def _crd_chart_in_use(cluster: AddonCluster) -> str | None:
-    """Return the name of the Calico CRD chart whose CRDs the cluster has; None if it has no Calico CRDs."""
+    """Return the name of the Calico CRD chart whose CRDs the cluster has; None if it has no Calico CRDs.
+
+    Adding the CRDs of Calico's other API group would hide all existing objects.
+    """
     for chart, crd in _POOL_CRDS.items():
         if cluster.get("crd", crd):
             return chart

@@ -48,11 +48,11 @@ class Installation:
     """The state shared by all add-on steps.
 
     Attributes:
-        clusters: by region.
-        nodes: by region; control planes first, then by name.
+        clusters: each region's kubeconfig and context.
+        nodes: each region's nodes; control planes first, then by name.
         certs: the directory of the generated CAs, certificates and passwords.
-        python_image: runs the network set controller.
-        pod_settings: for the Deployments that are not part of a chart.
+        python_image: the container image for the controller that fills Calico's GlobalNetworkSets.
+        pod_settings: the pod settings, such as pull Secrets, for the Deployments that are not part of a chart.
     """
 
     plan: Plan
@@ -66,7 +66,7 @@ class Installation:
 
 @dataclass(frozen=True)
 class AddonCluster:
-    """Runs kubectl and Helm against one region's cluster. Every method raises `ProvisionError` on failure.
+    """Runs kubectl and Helm against one region's cluster. Every method raises `ProvisionError` on failure or timeout.
 
     Manifests and values go through stdin and objects that are read are not logged, so no secret reaches a log.
     """
@@ -162,7 +162,10 @@ class AddonCluster:
         self.step.run(command, stdin=json.dumps(values))
 
     def require_same_ca(self, namespace: str, name: str, ca_file: Path) -> None:
-        """Raise `ProvisionError` if the Secret `name` exists with a `ca.crt` that differs from `ca_file`."""
+        """Raise `ProvisionError` if the Secret `name` exists with a `ca.crt` that differs from `ca_file`.
+
+        Replacing the CA would disconnect the components that are running.
+        """
         if self.secret(namespace, name).get("ca.crt") not in (None, ca_file.read_bytes()):
             raise ProvisionError(
                 f"Secret {namespace}/{name} holds another CA",

@@ -56,7 +56,10 @@ def ensure_credentials(plan: Plan, certs: Path) -> None:
 
 
 def _create_once(file: Path, fill: Callable[[Path], object]) -> None:
-    """Create the directory of `file` unless it exists, atomically, with the content that `fill` writes."""
+    """Create the directory of `file` unless it exists, atomically, with the content that `fill` writes.
+
+    A killed run thus never leaves a CA without its certificates.
+    """
     if not file.parent.exists():
         staging = file.parent.with_suffix(".new")
         shutil.rmtree(staging, ignore_errors=True)

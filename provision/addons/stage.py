@@ -117,7 +117,7 @@ def install_addons(
     """Install the add-ons. Each step runs in all regions at once; running it all again resumes.
 
     Args:
-        environment: the design.
+        environment: the parsed environment file.
         clusters: one for each region, with cluster-admin credentials.
         folder: the state directory. Its `certs` are needed by every later call.
         runner: runs the steps.
@@ -189,7 +189,10 @@ def _steps(
 
 
 def _check_nodes(selected: Sequence[Addon], cluster: AddonCluster) -> list[ClusterNode]:
-    """Return a cluster's nodes. Raise `ProvisionError` if they are outside `node_cidr`, or too few or small."""
+    """Return a cluster's nodes. Raise `ProvisionError` if they are outside `node_cidr`, or too few or small.
+
+    This refuses a wrong or too small cluster before anything is changed.
+    """
     region, nodes = cluster.region, []
     for item in cluster.get("nodes").get("items", ()):
         metadata, status = item["metadata"], item["status"]

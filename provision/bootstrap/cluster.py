@@ -34,7 +34,7 @@ def bootstrap(
     No host is changed until all have been checked. Nodes stay NotReady until they have a CNI.
 
     Args:
-        clusters: built concurrently.
+        clusters: the clusters to build, concurrently.
         folder: receives the kubeconfigs, `logs/` and `host-keys/`.
         progress: receives the title of each step.
         ssh_timeout: seconds to wait for a host's first login.
@@ -136,7 +136,10 @@ table ip pod-masquerade {{
 
 
 def _write_kubeconfig(folder: Path, cluster: ClusterSpec, remote: dict[str, Any]) -> Path:
-    """Write a cluster's admin kubeconfig with only the certificates and key of `remote`, and return its path."""
+    """Write a cluster's admin kubeconfig with only the certificates and key of `remote`, and return its path.
+
+    Nothing else is copied from the host, because a kubeconfig can also name programs to run.
+    """
     name, user = cluster.name, remote["users"][0]["user"]
     server = {
         "server": cluster.server,

@@ -66,7 +66,10 @@ def _describe(client: Any, kind: str, command: str) -> list[Any]:
 
 
 def _query_gateways(client: Any, tables: list[Any]) -> dict[str, list[Any]]:
-    """Read the NAT and transit gateways that these route tables use. Whatever AWS refuses to list is left out."""
+    """Read the NAT and transit gateways that these route tables use. Whatever AWS refuses to list is left out.
+
+    A denied request costs only the verdicts on paths through those gateways.
+    """
     resources: dict[str, list[Any]] = {TRANSIT_ROUTES: []}
     for key, (kind, command) in GATEWAY_COMMANDS.items():
         if any(route.get(key) for table in tables for route in table["Routes"]):

@@ -179,7 +179,7 @@ def _parse(where: str, stdout: str, object_hook: Callable[[dict[str, Any]], Any]
 
 
 def _run(command: list[str]) -> tuple[int, str, str]:
-    """Run an az command with its concurrent handling of `--ids` off, and return exit code, stdout and stderr."""
+    """Run az with concurrent `--ids` off (`Az.for_each` says why), and return exit code, stdout and stderr."""
     step = StepContext(Path(os.devnull), COMMAND_TIMEOUT.total_seconds())
     result = step.run(command, env={"AZURE_CORE_DISABLE_CONCURRENT_IDS": "true"}, check=False, log_stdout=False)
     return result.returncode, result.stdout, result.stderr.strip()

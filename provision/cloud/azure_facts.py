@@ -340,7 +340,7 @@ def _groups(region: _AzureRegion) -> dict[str, Json]:
 
 
 def _group_name(group: str) -> str:
-    """Return an NSG's name as "RESOURCE_GROUP/NAME", given its resource id."""
+    """Return "RESOURCE_GROUP/NAME" for an NSG's resource id, because names are unique only within a resource group."""
     parts = group.split("/")
     return f"{parts[4]}/{parts[-1]}"
 
@@ -423,7 +423,7 @@ def _rule_gaps(region: _AzureRegion) -> Iterator[Gap]:
 
 
 def _route_gaps(region: _AzureRegion) -> Iterator[Gap]:
-    """Yield a gap if a gateway may propagate a default route that the nodes' route tables do not override."""
+    """Yield a gap if a gateway may propagate a default route, unless the nodes' route tables override or disable it."""
     overridden = all(
         table.get("disableBgpRoutePropagation") or any(ANYWHERE in _prefixes(route) for route in table["routes"])
         for table in region.node_tables

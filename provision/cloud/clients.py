@@ -17,7 +17,7 @@ def query_cloud(
     Args:
         cloud: one of `SUPPORTED_CLOUDS`.
         regions: the planned regions.
-        subscription: on Azure; by default that of `az account show`.
+        subscription: the Azure subscription; by default the one that `az account show` prints.
         provisioned: the environment's name if meshproof created it. Other VPCs with the same CIDRs are then ignored.
 
     Raises:

@@ -25,7 +25,7 @@ class Problem:
     """One validation error.
 
     Attributes:
-        location: empty for an error of the entire file.
+        location: the keys and indexes that lead to the invalid field; empty for an error of the entire file.
         what: the predicate that follows the field's name ("is missing").
         advice: the expected value.
         value: the offending value; None if it is absent or must not be shown.

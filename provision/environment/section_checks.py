@@ -121,7 +121,10 @@ def _check_access(access: AccessSettings, at: Location) -> Iterator[Problem]:
 
 
 def check_gate(environment: Environment) -> Iterator[Problem]:
-    """Yield an error for each unknown or contradictory entry in the environment file's `scope` and `waivers`."""
+    """Yield an error for each unknown or contradictory entry in the environment file's `scope` and `waivers`.
+
+    A misspelt entry would silently change what the gate requires.
+    """
     scope = environment.scope
     if not (scope.include or scope.exclude or environment.waivers):
         return

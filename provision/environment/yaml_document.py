@@ -136,7 +136,10 @@ def _syntax_problem(error: yaml.YAMLError, text: str) -> Problem:
 
 
 def _quote(excerpt: str, text: str) -> str:
-    """Return an excerpt of a malformed file for an error message; a placeholder if the file may hold a secret."""
+    """Return an excerpt of a malformed file for an error message; a placeholder if the file may hold a secret.
+
+    All of the excerpt is hidden, because a secret's extent is unknown in a file that cannot be parsed.
+    """
     keys = set(re.findall(r"([\w-]+)[\"']?\s*[:=]", text)) | set(re.findall(r"[\w-]+", excerpt))
     if any(map(_SECRET_KEY.match, keys - _NOT_SECRET)) or any(pattern.search(text) for pattern, _ in _SECRET_VALUES):
         return "(hidden: the file may hold a secret)"

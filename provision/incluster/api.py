@@ -13,12 +13,14 @@ SERVICE_ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount/"
 def request(method: str, path: str, body: Any = None, *, server: str = "", credentials: str = SERVICE_ACCOUNT) -> Any:
     """Send a Kubernetes API request, and return the response's first JSON document; None if it is empty.
 
+    For a Kubernetes watch request, that is the first event.
+
     Args:
-        method: PATCH sends a JSON merge patch.
-        path: with its query.
+        method: the HTTP method. PATCH sends a JSON merge patch.
+        path: the URL path, with its query string.
         body: JSON data.
         server: a URL; by default the pod's own API server, by address, because DNS may be down.
-        credentials: what precedes "token" and "ca.crt" in the paths of these files.
+        credentials: the common path prefix of the files "token" and "ca.crt".
 
     Raises:
         OSError: an error status, or no response for 30 s.

@@ -24,7 +24,10 @@ READY_PORT = 8081
 
 
 def addresses(pods: list[Any], cidr: str) -> list[str]:
-    """Return the IPs of the pods that have not terminated, as /32s. Addresses outside `cidr` are ignored."""
+    """Return the IPs of the pods that have not terminated, as /32s. Addresses outside `cidr` are ignored.
+
+    A remote cluster is trusted only for its own pod CIDR.
+    """
     running = (pod["status"].get("podIP") for pod in pods if pod["status"].get("phase") not in ("Succeeded", "Failed"))
     return sorted({f"{address}/32" for address in running if address and ip_address(address) in ip_network(cidr)})
 

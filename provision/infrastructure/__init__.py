@@ -50,7 +50,7 @@ class ManagedResource:
         return self.tags[RUN_TAG]
 
     def expired(self, now: datetime) -> bool:
-        """Return whether the time in the resource's expiry tag has passed; False if it is missing or invalid."""
+        """Return whether the resource's expiry tag has passed, so `reap` may delete it; False if missing or invalid."""
         try:
             return datetime.fromisoformat(self.tags[EXPIRES_TAG]) <= now
         except (KeyError, TypeError, ValueError):

@@ -56,7 +56,10 @@ class StoppedInstances:
 
 @dataclass(frozen=True)
 class DenyEntries:
-    """Network ACL deny entries that isolate one region: `inject` creates them, and `apply` deletes them."""
+    """Network ACL deny entries that isolate one region: `inject` creates them, and `apply` deletes them.
+
+    Each of `entries` holds the parameters of one CreateNetworkAclEntry request.
+    """
 
     kind: ClassVar[str] = "aws-network-acl"
 

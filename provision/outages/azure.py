@@ -133,7 +133,10 @@ class AzureOutages:
         return [StoppedMachines(self.subscription, region, machines)] if machines else []
 
     def _power(self, request: OutageRequest) -> OutageSteps:
-        """Plan to power off the regions' VMs. Deallocation would shut them down cleanly and erase local disks."""
+        """Plan to power off the regions' VMs.
+
+        Deallocation would shut the guests down cleanly, erase local disks and release the capacity.
+        """
         ids = [vm["id"] for vm in self._opted_in("vm", "list") if vm["location"] in request.regions]
         machines = _run(
             "prepare outage", self.subscription, lambda az: az.for_each(ids, "vm", "show", "--show-details")

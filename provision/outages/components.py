@@ -71,7 +71,7 @@ def plan_scale_down(
 
 
 def plan_pod_deletion(handle: ClusterHandle, pods: Sequence[KubeObject], *, grace_seconds: int) -> OutageSteps:
-    """Return the steps that delete stateless pods, after verifying that they would be recreated unchanged."""
+    """Return the steps that delete stateless pods. They are refused unless the pods would be recreated unchanged."""
 
     def inject() -> tuple[()]:
         delete_pods(handle, pods, grace=grace_seconds)
@@ -81,7 +81,7 @@ def plan_pod_deletion(handle: ClusterHandle, pods: Sequence[KubeObject], *, grac
 
 
 def plan_database_pod_deletion(fleet: Fleet, region: str) -> OutageSteps:
-    """Return the steps that delete a region's first database pod, after verifying that it would keep its data."""
+    """Return the steps that delete a region's first database pod, refused unless it would return with its data."""
     target = find_database_pods(fleet.cluster(region), database_of(fleet.plan), limit=1)
 
     def inject() -> tuple[()]:

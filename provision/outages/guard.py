@@ -41,8 +41,8 @@ class OutageSteps:
     Attributes:
         rollbacks: the actions that undo the fault, determined before injection.
         inject: returns when the fault has taken effect.
-        verify_targets: finds what `inject` will act on, and establishes that it will return.
-        prepare: slow steps that precede it, such as starting timers. The preconditions are checked again after each.
+        verify_targets: finds the objects that `inject` will act on, and verifies that they will come back afterwards.
+        prepare: slow steps before `inject`, such as starting timers. The preconditions are checked again after each.
         verify_rollback: establishes, without a change, that the rollbacks are permitted and stay so until a given time.
         settle: waits until the rollbacks have taken effect.
         restart_pod: restarts a database pod, given its region and name, gracefully, and waits until it is Ready.
@@ -66,7 +66,7 @@ class Guard:
 
     Args:
         fleet: the environment.
-        lease: must be held by this run.
+        lease: the outage Lease, which this run must hold.
         refusal: returns why the run must not inject any more, or "". This is where a stop condition takes effect.
         stop: called with the reason if an injection or a rollback fails. `refusal` must return one from then on.
         read_again: observes the prerequisites of the fault anew, and returns why they refuse it, or "".
@@ -96,7 +96,7 @@ class Guard:
 
         Args:
             description: names the fault in the journal.
-            plan: called when earlier faults have been healed.
+            plan: returns the steps of the fault. It is called when earlier faults have been healed.
             ttl: the longest time that the fault can last.
             precondition: raises unless the database can bear the fault now. Its error is passed on.
 
@@ -170,13 +170,19 @@ class Guard:
             raise OutageError(f"no fault was injected: {reason}")
 
     def require_no_refusal(self) -> None:
-        """Raise OutageError if disruption is not allowed, or the run already knows a reason to inject no fault."""
+        """Raise OutageError if disruption is not allowed, or the run already knows a reason to inject no fault.
+
+        Call it early, to spare the waits before `begin`.
+        """
         allowed = Capability.DISRUPTION in self.fleet.capabilities
         if reason := self._refusal() if allowed else "it needs --allow-disruption":
             raise OutageError(f"no fault was injected: {reason}")
 
     def _check(self, steps: OutageSteps, ttl: timedelta, precondition: Callable[[], None]) -> None:
-        """Verify the Lease, the rollbacks, the database's health and the targets of a fault, the slow checks first."""
+        """Verify the Lease, the rollbacks, the database's health and the targets of a fault, the slow checks first.
+
+        In that order, what is known of the database's health and its pods is as recent as possible at the injection.
+        """
         self._lease.confirm(rollback_deadline(ttl))  # may wait for an API server
         steps.verify_rollback(rollback_deadline(ttl))
         self.require_permission()

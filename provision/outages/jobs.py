@@ -78,7 +78,9 @@ def is_running(pod: KubeObject) -> bool:
 def wait_for_pods(
     api: Cluster, namespace: str, name: str, count: int, *, remedy: str, image_key: str = "probes.image"
 ) -> list[KubeObject]:
-    """Wait until `count` pods with the outage label `name` run, and return them. Errors name `image_key`.
+    """Wait until `count` pods with the outage label `name` run, and return them.
+
+    `image_key` is the key of the environment file that sets their image, for error messages.
 
     Raises:
         OutageError: a container or an image pull failed, or they did not start within `START_TIMEOUT`.

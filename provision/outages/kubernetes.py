@@ -76,7 +76,7 @@ class KubernetesOutages:
         }
 
     def _all_pods(self, request: OutageRequest) -> OutageSteps:
-        """Plan to pause any operator, kill the regions' database pods, and scale their StatefulSets to zero."""
+        """Plan to pause any operator, kill the database pods, scale their StatefulSets to zero and delete the pods."""
         rollbacks = tuple(
             with_timer(self._fleet, controller)
             for region in request.regions
@@ -244,7 +244,10 @@ def routing_pods(fleet: Fleet, region: str) -> TargetPods:
 
 
 def _cni_namespace(fleet: Fleet, region: str, *, candidates: set[str]) -> str:
-    """Return the CNI's namespace among `candidates`, which have pods with its label. Raises OutageError if unsure."""
+    """Return the CNI's namespace among `candidates`, which have pods with its label. Raises OutageError if unsure.
+
+    The label alone proves nothing, because any team can copy it.
+    """
     planned = fleet.plan.cni_settings.namespace
     matching = candidates & {planned} if planned else (candidates.intersection(SYSTEM_NAMESPACES) or candidates)
     if len(matching) != 1:

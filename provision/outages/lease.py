@@ -54,6 +54,8 @@ class LeaseHeldError(OutageError):
 class DisruptionLease:
     """A lock that admits one disruptive run at a time: a Lease in each cluster, which also stores rollbacks.
 
+    Any process of the holder's run may use its own instance.
+
     Args:
         clusters: the clusters.
         holder: the run's label, which its probe pods carry too.

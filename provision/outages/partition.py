@@ -113,7 +113,10 @@ def ruleset(plan: Plan, request: OutageRequest, table: str) -> str:
 
 
 def _deploy(fleet: Fleet, partition: NftPartition, lifetime: int) -> list[KubeObject]:
-    """Start a partition pod on every node and return the pods. A Job owns their DaemonSet, so that it expires."""
+    """Start a partition pod on every node, and return the pods.
+
+    A DaemonSet has no TTL, so a Job without pods owns it and expires in its place.
+    """
     name, namespace, template = partition.name, partition.namespace, partition_template(fleet, partition.name)
     unused = template | {"spec": template["spec"] | {"restartPolicy": "Never"}}
     with connected(partition.handle, OutageError) as api:

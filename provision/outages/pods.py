@@ -60,8 +60,8 @@ class TargetPods:
 
     Attributes:
         selector: a label selector that matches at least these pods.
-        resource_version: of the list, to start a watch from.
-        listed_at: seconds on the monotonic clock.
+        resource_version: the pod list's resourceVersion, from which to start a Kubernetes watch.
+        listed_at: when the pods were listed, in seconds on the monotonic clock.
         database: identifies the database container.
     """
 

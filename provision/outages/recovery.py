@@ -91,8 +91,8 @@ class Recovery:
         report: called with a line for each action.
 
     Attributes:
-        healed: those lines.
-        errors: what is left, or could not be examined.
+        healed: a line for each action, as passed to `report`.
+        errors: an error for each outage or rollback that remains, or that could not be examined.
     """
 
     def __init__(
@@ -112,7 +112,10 @@ class Recovery:
         return self
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
-        """Wait for the restored pods and delete their rollback records, unless the block failed. Release the Leases."""
+        """Wait for the restored pods and delete their rollback records, unless the block failed. Release the Leases.
+
+        The wait comes only now, because the pods of one region may need those of another to become Ready.
+        """
         with self._leases:
             if error_type is None and not self._dry_run:
                 self._forget_restored()

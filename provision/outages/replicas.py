@@ -146,7 +146,10 @@ class RestoreReplicas:
         return f"{kubectl} scale {self.resource} {self.name} --replicas={self.replicas}"
 
     def change_of(self, current: KubeObject, *, scaled_down: bool) -> str:
-        """Describe how someone else has changed the workload since the outage was planned; "" if nobody has."""
+        """Describe how someone else has changed the workload since the outage was planned; "" if nobody has.
+
+        With `scaled_down`, the outage's own scaling to zero is expected, and does not count.
+        """
         generation, replicas = (self.generation + 1, 0) if scaled_down else (self.generation, self.replicas)
         if current["metadata"]["uid"] != self.uid:
             return "it has been deleted and created again"
@@ -184,7 +187,10 @@ def _is_database(database: DatabasePlan, workload: RestoreReplicas) -> bool:
 
 
 def with_timer(fleet: Fleet, workload: RestoreReplicas) -> RestoreReplicas:
-    """Return the rollback with the name of its future timer Job; unchanged if the fleet uses no outage timer."""
+    """Return the rollback with the name of its future timer Job; unchanged if the fleet uses no outage timer.
+
+    The name is chosen first, so that the journal knows the Job before it exists.
+    """
     if not fleet.outage_timer:
         return workload
     return replace(workload, timer=jobs.unique_name("timer"), timer_namespace=fleet.outage_namespace)
@@ -285,7 +291,7 @@ def require_undisturbed(
     """Verify that nobody has changed a workload since the planning, and that nothing will scale it back.
 
     Raises:
-        OutageError: that is false or unknown.
+        OutageError: the workload was changed or may be scaled back, or this cannot be determined.
     """
     with connected(workload.handle, OutageError) as api, establishing(f"{workload.region}: {workload.namespace}"):
         return require_no_reconciler(

@@ -56,7 +56,7 @@ class AttachProvider:
     """The `Provider` for existing clusters. It creates and deletes no resources.
 
     Attributes:
-        unreachable: the clusters to go on without.
+        unreachable: the clusters that do not respond, which the run continues without.
     """
 
     name: str = "attach"
@@ -108,7 +108,7 @@ class AttachProvider:
         """Do nothing: the probe runtime removes its own objects."""
 
     def outages(self, guard: Guard) -> Outages:
-        """Return the injector of cloud and Kubernetes outages. If both can isolate a region, Kubernetes does."""
+        """Return the injector of cloud and Kubernetes outages. For isolation it prefers Kubernetes, for its timer."""
         return GuardedOutages(guard, cloud_planners(guard.fleet) | KubernetesOutages(guard.fleet).planners)
 
     def networks(self, fleet: Fleet) -> CloudNetworks:

@@ -247,7 +247,10 @@ def scaling_note(topology: LabTopology, budgets: Budgets) -> tuple[tuple[str, st
 
 
 def with_scaled_defaults(topology: LabTopology, budgets: Budgets) -> Budgets:
-    """Return the budgets with the lab's scaled defaults marked, so that they do not count as declared limits."""
+    """Return the budgets with the lab's scaled defaults marked, so that they do not count as declared limits.
+
+    The same budgets are then declared, and can fail the gate, on every host.
+    """
     unscaled = replace(topology, slowdown=1.0).budgets
     if budgets == topology.budgets:  # scaling can turn a limit of the lab into the default value
         lost = tuple(key for key in keys(Budgets) if unscaled.declares(key) and not budgets.declares(key))

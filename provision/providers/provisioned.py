@@ -22,7 +22,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class ProvisioningProvider(AttachProvider):
-    """The `Provider` for aws, azure and ssh. It deletes an environment only if a test run created it for itself."""
+    """The `Provider` for aws, azure and ssh. It deletes an environment only if a test run created it for itself.
+
+    An environment from `meshproof provision up` or `--keep` stays.
+    """
 
     _teardown: ExitStack = field(default_factory=ExitStack)
 
@@ -36,7 +39,7 @@ class ProvisioningProvider(AttachProvider):
     ) -> Fleet:
         """Provision the environment unless that is complete, attach to it, and return its fleet.
 
-        Raises ProvisionError.
+        No stage runs on a complete environment, because that would hide drift. Raises ProvisionError.
         """
         pipeline = _pipeline(environment, progress)
         with ExitStack() as stack:

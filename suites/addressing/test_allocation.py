@@ -608,7 +608,7 @@ def _unprobed(subject: str, problem: Problem, consequence: str) -> Finding:
 
 
 def _nodes_with_identity(inventory: Inventory) -> list[Node]:
-    """Return the verified nodes, and the faulty excluded nodes that still have an InternalIP."""
+    """Return the verified nodes, and faulty ones with an InternalIP, which may return with that name and address."""
     absent = [exclusion.node for exclusion in inventory.excluded_nodes if exclusion.problem]
     return [*inventory.nodes, *(node for node in absent if node.internal_ip)]
 

@@ -113,7 +113,10 @@ def test_components_are_healthy(plan: Plan, components: Components, inventory: I
 
 
 def _missing_components(installed: Sequence[Component], observed: set[str], incomplete: set[str]) -> Iterator[Finding]:
-    """Report each cluster that lacks a CNI component which most of the `observed` clusters have."""
+    """Report each cluster that lacks a CNI component which most of the `observed` clusters have.
+
+    The component counts as down if it is the agent, or part of Calico's data path while Calico is degraded.
+    """
     degraded = {
         component.region
         for component in installed
@@ -147,7 +150,10 @@ def _unknown_health(installed: Sequence[Component]) -> Iterator[Finding]:
 
 
 def _discount_absent_nodes(components: Sequence[Component], inventory: Inventory) -> list[Component]:
-    """Return the components, adjusted so that replicas that are missing only on absent nodes are no fault."""
+    """Return the components, adjusted so that replicas that are missing only on absent nodes are no fault.
+
+    Calico's operator keeps waiting for such a replica, so its Progressing status is no fault either.
+    """
     complete = {component for component in components if _lacks_only_absent_nodes(component, inventory)}
     waiting = {(component.region, "tigerastatus/calico") for component in complete}
     discounted = []
@@ -236,7 +242,7 @@ def _down_replicas(item: Component, down: Sequence[Down]) -> list[Finding]:
 
 
 def _down_component(item: Component, down: Down) -> Finding:
-    """Return the finding that says why a replica of a CNI workload is down."""
+    """Return the finding that says why a replica of a CNI workload is down. Its subject text is stable for waivers."""
     if item.name not in NEWEST_RELEASES:
         finding = down_finding(_subject(item), down, symptom_of="NET-POD-006")
         return replace(finding, effects=CONTROLLER_EFFECTS) if item.name == "cilium-operator" else finding

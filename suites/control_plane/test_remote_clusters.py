@@ -136,7 +136,10 @@ def _unconfigured_clusters(plan: Plan, region: RegionPlan, names: set[str]) -> I
 def _unplanned_clusters(
     region: RegionPlan, expected: set[str], settings: Mapping[str, Mapping[str, RemoteClusterConfig]]
 ) -> Iterator[Finding]:
-    """Yield a finding for each remote cluster that `region` has configured, but that the plan does not have."""
+    """Yield a finding for each remote cluster that `region` has configured, but that the plan does not have.
+
+    A region that was added to the mesh does not explain a name that only some clusters have.
+    """
     for name in sorted(settings[region.name].keys() - expected - {mesh_name(region)}):
         is_in_all = all(name in present for present in settings.values() if present)
         yield Finding(
@@ -226,9 +229,9 @@ def _closed_endpoints(plan: Plan, inventory: Inventory, conclusive: Sequence[Dat
 
 
 def _spare_endpoints(inventory: Inventory, probes: Sequence[DatastoreProbe]) -> set[tuple[NodeKey, str, str]]:
-    """Return (node, remote, ADDRESS:PORT) for datastore addresses of no node, where another address works.
+    """Return (node, remote, ADDRESS:PORT) for unused datastore addresses, if one that is a node's IP works.
 
-    An address that accepts any connection is in use, as by a load balancer.
+    An address is in use if a node has it, or if it accepts any connection, as a load balancer does.
     """
     addresses = {node.internal_ip for node in inventory.registered_nodes}
     opened = [probe for probe in probes if probe.outcome is ProbeOutcome.OPEN]
@@ -509,7 +512,7 @@ def delete_backend(
 
 
 def connected_observers(federation: Federation, region: RegionPlan, observers: Sequence[ProbePod]) -> list[ProbePod]:
-    """Return the probe pods whose node's agent has a ready Cluster Mesh connection to `region`."""
+    """Return the probe pods whose agent has a ready Cluster Mesh connection to `region`; MESH-CP-002 reports others."""
     return [
         observer
         for observer in observers

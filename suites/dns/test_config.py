@@ -121,7 +121,7 @@ def _with_correction(plan: Plan, dns: Dns, client: str, finding: Finding) -> Fin
 
 
 def _is_cluster_address(dns: Dns, address: IPv4Address) -> bool:
-    """Return whether an address belongs to a DNS Service or a DNS pod of any cluster."""
+    """Return whether an address belongs to any cluster's DNS Service or pod. Another may be a resolver that is down."""
     return address in {frontend.address for frontend in dns.frontends} | {server.address for server in dns.servers}
 
 
@@ -375,7 +375,10 @@ def _clusters_without_servers(plan: Plan, dns: Dns) -> Iterator[Finding]:
 
 
 def _server_finding(dns: Dns, server: DnsServer, invalid: Collection[str]) -> Finding | None:
-    """Return a finding if a DNS pod is not Ready or logs an error. `invalid` has the regions with a broken Corefile."""
+    """Return a finding if a DNS pod is not Ready or logs an error. `invalid` has the regions with a broken Corefile.
+
+    In those regions, the fault is the Corefile and not the crash of the pod.
+    """
     subject, error = "DNS server " + PodRef(server.region, server.pod), next(iter(server.errors), None)
     if server.ready and error:
         return Finding(subject, "to load the Corefile", error, cause="CoreDNS still uses the previous Corefile")
@@ -422,7 +425,7 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
 def _check_upstream_samples(plan: Plan, dns: Dns) -> Findings:
     """Check the repeated queries to each zone's upstreams, attributing failures to a faulty DNS pod of that zone.
 
-    A sample is small, so that may show for only one client. A client that gets no response at all has its own fault.
+    Samples are small, so a faulty pod may show for only one client. A client with no response at all has its own fault.
     """
     faulty = regions_with_faulty_server(plan, dns.samples)
     by_zone = grouped((sample.zone, sample) for sample in dns.samples if sample.kind is SampleKind.UPSTREAM)
@@ -774,7 +777,10 @@ class _RemoteZone:
         return ""
 
     def _fails_after_restart(self, match: QueryHandling) -> bool:
-        """Return whether CoreDNS's Corefile answers the zone locally and lacks `reload`, so a restart breaks it."""
+        """Return whether CoreDNS's Corefile answers the zone locally and lacks `reload`, so a restart breaks it.
+
+        Without `reload`, the running servers may still use an earlier Corefile that resolves the zone.
+        """
         dns, client = self.dns, self.client
         is_coredns = not any(config.kube_dns_domain for config in dns.configurations if config.region == client)
         reloads = any(block.all("reload") for block in server_corefiles(dns)[client].blocks)
@@ -834,7 +840,7 @@ class _RemoteZone:
         return found
 
     def _check_upstream_address(self, path: str, forward: Forward, target: tuple[IPv4Address, int]) -> Findings:
-        """Check that an upstream is a current DNS address of `owner`. An additional DNS pod IP is only a remark."""
+        """Check that an upstream is a current DNS address of `owner`. A DNS pod IP beside one is only a remark."""
         usable = {(frontend.address, frontend.port) for frontend in _frontends(self.plan, self.dns, self.owner)}
         if not usable or target in usable:
             return Findings()

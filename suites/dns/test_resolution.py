@@ -112,7 +112,10 @@ def _missing_public_services(plan: Plan, dns: Dns, responses: Iterable[DnsRespon
 
 
 def _check_records(plan: Plan, dns: Dns, responses: Sequence[DnsResponse]) -> list[Finding]:
-    """Return findings for wrong DNS answers for database names, grouped by client region and zone."""
+    """Return findings for wrong DNS answers for database names, grouped by client region and zone.
+
+    NXDOMAIN for a headless Service without pods is reported with an empty `refutes`.
+    """
     with_pods = {member.region for member in dns.members}
 
     def is_empty_service(response: DnsResponse) -> bool:
@@ -140,7 +143,7 @@ def _wrong_records(plan: Plan, dns: Dns, responses: Iterable[DnsResponse]) -> It
 
 
 class _ExpectedRecords:
-    """The DNS records that the database's pods and Services should have, for comparison with responses."""
+    """The DNS records that the database's pods and Services should have. A comparison yields one deviation at most."""
 
     def __init__(self, plan: Plan, dns: Dns) -> None:
         self.plan = plan
@@ -286,7 +289,7 @@ def _member_gaps(dns: Dns) -> list[Finding]:
 
 
 def _check_pod_specs(plan: Plan, dns: Dns) -> Verdict:
-    """Verify the hostname, subdomain and DNS search list of each database pod from its spec, without an exec."""
+    """Verify each database pod's hostname, subdomain and DNS search list from its spec, as no command may run in it."""
     specs = {member: member.spec for member in dns.members if member.spec}
     violations = []
     for member, spec in specs.items():
@@ -427,7 +430,7 @@ def _missing_headless_services(plan: Plan, dns: Dns, services: Iterable[Database
 
 
 def _is_named_by(member: DatabasePodDns, service: str) -> bool:
-    """Return whether a database pod has that Service as its DNS subdomain."""
+    """Return whether a database pod has `service` as its subdomain. If not, the environment file has the wrong name."""
     return member.spec.subdomain == service if member.spec else f".{service}." in member.full_name
 
 
@@ -524,7 +527,10 @@ def test_local_and_external_names_resolve(plan: Plan, dns: Dns) -> Verdict:
 
 
 def _servers_without_tcp(dns: Dns) -> Iterator[Finding]:
-    """Report each DNS pod that answers over UDP but not over TCP, while another in its region answers over TCP."""
+    """Report each DNS pod that answers over UDP but not over TCP, while another in its region answers over TCP.
+
+    That other pod, queried from the same nodes, is the positive control.
+    """
     local = (sample for sample in dns.samples if not sample.zone)
     by_server = grouped(((sample.kind, sample.source[0], sample.target), sample) for sample in local)
     answering = {server for server, samples in by_server.items() if not any(sample.failures for sample in samples)}
@@ -771,7 +777,10 @@ def _names(what: str, owner: str, client: str) -> Subject:
 
 
 def _group_deviations(deviations: Iterable[Deviation], what: str) -> list[Finding]:
-    """Return one finding per client region and zone for the wrong DNS responses, the largest group first."""
+    """Return one finding per client region and zone for the wrong DNS responses, the largest group first.
+
+    The responses are grouped because the names of a zone usually fail together.
+    """
     groups = grouped(((client, owner), (expected, observed)) for client, owner, expected, observed in deviations)
     return [
         Finding(

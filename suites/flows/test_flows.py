@@ -75,7 +75,7 @@ def _undecided_flows(flows: Flows, verdicts: Iterable[FlowVerdict], state: str) 
 
 
 def _target_region_gaps(plan: Plan, flows: Flows, declared: Iterable[DeclaredFlow]) -> Iterator[Finding]:
-    """Yield each declared flow's recorded gaps in the regions that are not among its sources."""
+    """Yield each declared flow's gaps in the regions that are not among its sources, and therefore have no verdict."""
     for flow in declared:
         for gap in flows.gaps:
             if gap.flow == flow.name and gap.region not in plan.source_regions(flow):
@@ -83,7 +83,10 @@ def _target_region_gaps(plan: Plan, flows: Flows, declared: Iterable[DeclaredFlo
 
 
 def _subject(verdict: FlowVerdict) -> Subject:
-    """Return the subject of a flow's finding: its name and source region, located at the probed nodes and port."""
+    """Return the subject of a flow's finding: its name and source region, located at the probed nodes and port.
+
+    The location lets other violations be identified as the cause of the finding.
+    """
     text, probe = f"{verdict.flow.name} from {verdict.region}", verdict.probe
     if probe is None or not probe.target.node:
         return Subject(text, RegionRef(verdict.region))

@@ -114,7 +114,10 @@ def test_every_region_reads_and_writes(plan: Plan, database: Database) -> Verdic
 
 
 def _unplanned_primary(plan: Plan, database: Database) -> Unplanned | None:
-    """Return an `Unplanned` marker if the database's primary is outside the planned regions, otherwise None."""
+    """Return an `Unplanned` marker if the database's primary is outside the planned regions, otherwise None.
+
+    The run connects only to the planned regions, so it cannot write to such a primary.
+    """
     regions = {region_of_node(plan, node) for node in database.nodes if node.role is NodeRole.PRIMARY}
     return Unplanned() if regions - {"", *(region.name for region in plan.regions)} else None
 
@@ -162,7 +165,10 @@ def _check_cross_region_read(subject: str, read: CrossRegionRead) -> Findings:
 
 
 def _licence_remarks(database: Database) -> Iterator[str]:
-    """Yield remarks if CockroachDB announces throttling, or its licence is missing, expired or about to expire."""
+    """Yield remarks if CockroachDB announces throttling, or its licence is missing, expired or about to expire.
+
+    The grace periods are those of the vendor's licensing FAQ.
+    """
     yield from (f"the cluster announces licence throttling: {notice}" for notice in database.licence_notices)
     if database.licence_expiry == 0:
         yield "no licence is set: releases since November 2024 throttle a new cluster after 7 days"

@@ -473,7 +473,7 @@ class _JoinEntries:
 
     @property
     def spans_regions(self) -> bool:
-        """Whether the join list leads to pods in more than one region."""
+        """Whether the join list leads to pods in more than one region, and so outlasts the loss of one."""
         return len({member.region for member in self.members}) > 1
 
 
@@ -487,7 +487,7 @@ def _wrong_join_entries(subject: str, start: StartCommand, entries: _JoinEntries
 
 
 def _resolve_join_entries(plan: Plan, workloads: Workloads, region: str, start: StartCommand) -> _JoinEntries:
-    """Resolve each `--join` entry as a pod in `region` would; return the pods, errors and unsupported entries."""
+    """Resolve each `--join` entry as a pod in `region` would, and check its port; return the pods and problems."""
     targets = join_targets(plan, workloads, region)
     entries = _JoinEntries()
     for entry in start.join_addresses:

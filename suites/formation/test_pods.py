@@ -282,7 +282,10 @@ def _with_exit_code(plan: Plan, problem: Problem, finding: Finding) -> Finding:
 
 
 def _is_new_database(plan: Plan, workloads: Workloads, database: Database) -> bool:
-    """Return whether every region has database pods, and all of them report that they await `cockroach init`."""
+    """Return whether every region has database pods, and all of them report that they await `cockroach init`.
+
+    A pod that does not answer may hold the data, so it makes the result False.
+    """
     waiting = {(reply.region, reply.pod) for reply in database.health if AWAITS_INIT in reply.detail}
     pods = {(pod.region, pod.name) for pod in workloads.pods}
     return pods <= waiting and {region for region, _ in pods} == {region.name for region in plan.regions}

@@ -426,7 +426,10 @@ def _deviations(
     target: IPv4Address | None,
     devices: list[TunnelInterface],
 ) -> Iterator[str]:
-    """Describe how a captured packet's outer header differs from the planned tunnel between two node addresses."""
+    """Describe how a captured packet's outer header differs from the planned tunnel between two node addresses.
+
+    `devices` are the tunnel devices of the receiving node.
+    """
     if packet.inner_destination is None:
         yield f"not encapsulated ({_protocol(packet)})"
         return

@@ -70,7 +70,7 @@ class PodMtuLimit:
     Attributes:
         pod_mtu: `underlay_mtu` minus the encapsulation overhead, in bytes.
         underlay_mtu: PMTU between the nodes, in bytes.
-        reason: the source of that limit.
+        reason: a text that says where `underlay_mtu` comes from.
     """
 
     pod_mtu: int
@@ -94,7 +94,7 @@ def pod_mtu_limit(plan: Plan, underlay: PathMtu | None) -> PodMtuLimit:
 
 
 def _alignment(plan: Plan) -> int:
-    """Return the multiple of bytes to which packets are padded: 4 for IPsec without a declared overhead, else 1."""
+    """Return the padding multiple in bytes: 4 for IPsec ESP (RFC 4303, 2.4) without a declared overhead, else 1."""
     return 4 if plan.cni_settings.encryption is Encryption.IPSEC and not plan.cni_settings.overhead else 1
 
 
@@ -601,7 +601,10 @@ def _transfer_failures(transfer: BulkTransfer, budget: float) -> Iterable[Findin
 
 
 def _lacks_only_the_fin(transfer: BulkTransfer) -> bool:
-    """Return whether a transfer sent all but at most its last segment, yet got no final report from the receiver."""
+    """Return whether a transfer sent all but at most its last segment, yet got no final report from the receiver.
+
+    The receiver reports only after the FIN, which travels in the last data segment.
+    """
     return transfer.changed is None and transfer.requested - transfer.sent < MAX_SEGMENT
 
 

@@ -72,7 +72,10 @@ def test_database_pods_reach_peers_and_dependencies(
 def _ports_by_target_role(
     plan: Plan, policies: Policies, enforcement: Enforcement
 ) -> dict[str, set[tuple[str, str, int]]]:
-    """Return, by target role, the (source region, target region, port) that database pods must reach in probes."""
+    """Return, by target role, the (source region, target region, port) that database pods must reach in probes.
+
+    The database's own role comes first.
+    """
     alone = _regions_without_peer(enforcement)
     peers = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a != b or a not in alone}
     others = {role.name for role in intent_of(plan).roles} - {DATABASE}
@@ -121,7 +124,7 @@ def _with_refuted_answers(plan: Plan, finding: Finding, connected: Container[tup
 
 
 def _ambient_mode_remarks(plan: Plan, policies: Policies) -> Iterator[str]:
-    """Yield a remark for each database namespace in Istio's ambient mode, whose HBONE port no probe tests."""
+    """Yield a remark for each database in Istio's ambient mode. Probe pods opt out, and do not use its HBONE tunnel."""
     for namespace in policies.namespaces:
         has_database = namespace.name == database_of(plan).namespace(namespace.region)
         if has_database and ("istio.io/dataplane-mode", "ambient") in namespace.labels:

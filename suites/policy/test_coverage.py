@@ -116,7 +116,10 @@ class _DatabaseSelection:
         return Findings(violations=[self._with_policy_step(pod, violation)])
 
     def _with_policy_step(self, pod: Endpoint, violation: Finding) -> Finding:
-        """Return the violation with a setup step, and a fix if the cluster lacks policies that other regions have."""
+        """Return the violation with a setup step, and a fix if the cluster lacks policies that other regions have.
+
+        Otherwise the step is marked as inferred: if the cluster has such a policy too, the labels may be wrong.
+        """
         region = pod.cluster
         elsewhere = self._selecting_policies_elsewhere(region)
         names = {name for name, _ in elsewhere}

@@ -223,7 +223,10 @@ def _blocked_finding(group: list[ObservedFlow]) -> Finding:
 
 
 def _established_remarks(enforcement: Enforcement) -> Iterator[str]:
-    """Yield remarks on whether established connections stayed open or stalled when policy began to apply."""
+    """Yield remarks on whether established connections stayed open or stalled when policy began to apply.
+
+    They are not violations, because conntrack may keep such connections open.
+    """
     flows = [flow for flow in observed_flows(enforcement) if flow.trial.mode is ProbeMode.ESTABLISHED]
     for result, text in ((FlowResult.PASSED, "stayed open"), (FlowResult.BLOCKED, "stalled")):
         if group := [flow for flow in flows if flow.result is result]:

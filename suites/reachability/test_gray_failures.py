@@ -521,7 +521,10 @@ def _with_refuted_questions(finding: Finding) -> Finding:
 
 
 def _member_loss(exchanges: Sequence[PayloadExchange]) -> Cells:
-    """Return the (lost, sent) TCP segments between database pods by node pair, for answered connections only."""
+    """Return the (lost, sent) TCP segments between database pods by node pair, for answered connections only.
+
+    Other requirements cover the connections that fail altogether.
+    """
     attempts = ((exchange.pair, attempt) for exchange in exchanges for attempt in exchange.attempts)
     return count_cells(
         (pair, attempt.lost, attempt.sent) for pair, attempt in attempts if attempt.outcome == "answered"
@@ -587,7 +590,10 @@ def _unanswered_ports(exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]
 
 
 def _declines_tls(exchange: PayloadExchange) -> bool:
-    """Return whether the server answered with less than a segment and completed no TLS handshake, as without TLS."""
+    """Return whether the server answered with less than a segment and completed no TLS handshake, as without TLS.
+
+    A reset does not count, because it may come from a packet filter.
+    """
     last = exchange.attempts[-1]
     return _outcomes(exchange) == ["answered"] and 0 < last.received < last.mss and _dial_seconds(exchange) is None
 
@@ -791,7 +797,7 @@ def _check_rtts(budgets: Budgets, exchanges: Sequence[PayloadExchange]) -> tuple
     """Compare the lowest RTT of each connection with those to the other pods and ports between the same regions.
 
     Returns:
-        The delays that were measured again, and as gaps those that were not.
+        Violations for the delays that a second measurement confirmed, and gaps for those that were not measured again.
     """
     limits = exchange_rtt_limits(budgets, exchanges)
     delayed = delayed_exchanges(budgets, limits)

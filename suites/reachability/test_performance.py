@@ -281,7 +281,10 @@ def _describe_throughput(found: Sequence[ThroughputSample]) -> str:
 
 
 def _is_only_below_peers(budgets: Budgets, found: Sequence[ThroughputSample]) -> bool:
-    """Return whether all these slow transfers could meet the throughput budget, and so only lag behind their peers."""
+    """Return whether all these slow transfers could meet the throughput budget, and so only lag behind their peers.
+
+    That may be harmless, because node sizes differ in bandwidth.
+    """
     return all(min(sample.ceiling, window_limit(sample)) >= budgets.throughput for sample in found)
 
 

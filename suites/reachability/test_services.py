@@ -117,7 +117,7 @@ def _unqueried_clusters(plan: Plan, probes: Sequence[ServiceProbe]) -> Iterator[
 def _stale_nodes(plan: Plan, paths: Paths) -> list[Finding]:
     """Return findings for the nodes that do not learn a new Service, preceded by any kube-proxy that is down there.
 
-    Without that measurement, kube-proxy proves nothing: clusters that have replaced it often keep it on no node.
+    A kube-proxy that is down proves nothing alone: clusters that have replaced it often keep it on no node.
     """
     stale = [trial for trial in paths.propagation if trial.failure and not trial.control_failure]
     findings = []

@@ -298,7 +298,10 @@ def test_ebgp_sessions_are_established(
 def _sessions_with_unknown_hosts(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
 ) -> Iterator[Finding]:
-    """Report cross-cluster BGPPeers whose session is Established, although no node has the peer's address."""
+    """Report cross-cluster BGPPeers whose session is Established, although no node has the peer's address.
+
+    The unknown host that answers can announce routes.
+    """
     if inventory.gaps or inventory.unreachable:
         return
     owners = {node.internal_ip: node for node in inventory.registered_nodes if node.internal_ip is not None}
@@ -318,7 +321,7 @@ def _sessions_with_unknown_hosts(
 def _check_peering(
     plan: Plan, index: _SessionIndex, sessions: Sequence[ExpectedSession]
 ) -> tuple[list[_SessionFault], list[Node]]:
-    """Check that one of these BGP sessions is Established at both ends; return (faults, nodes left to read)."""
+    """Check that one of `sessions` is Established at both ends; return (faults, unread nodes that could decide)."""
     errors = {session: index.check(session) for session in sessions if index.is_observed(session.node)}
     up = [session for session, error in errors.items() if error is None]
     if not up and len(errors) == len(sessions):
@@ -553,7 +556,7 @@ class _SessionIndex:
         return replace(gap, observed="needs the tier node-access, which reads all nodes", reason=GapReason.UNSUPPORTED)
 
     def is_observed(self, node: Node) -> bool:
-        """Return whether the node's BGP sessions were read, even if it has none."""
+        """Return whether the node's BGP sessions were read. A RIB without a gap shows that an empty list is genuine."""
         key = (node.region, node.name)
         queried = key in self._with_routes and not any((gap.region, gap.node) == key for gap in self._gaps)
         return key in self._sessions or queried
@@ -564,7 +567,7 @@ class _SessionIndex:
         return [session for session in sessions if address is not None and session.peer_address == address]
 
     def is_down(self, node: Node, peer: Node) -> bool:
-        """Return whether the node's BGP session with `peer` is known to be missing, down or flapping."""
+        """Return whether the node's BGP session with `peer` is known to be missing, down or flapping, with any ASN."""
         return self.is_observed(node) and self.check(ExpectedSession(node, peer, None)) is not None
 
     def check(self, planned: ExpectedSession) -> _SessionFault | None:
@@ -657,7 +660,10 @@ class _SessionIndex:
 
 
 def _with_other_address(fault: _SessionFault) -> _SessionFault:
-    """Return the fault with a cause and advice if Calico's address of either node differs from its InternalIP."""
+    """Return the fault with a cause and advice if Calico's address of either node differs from its InternalIP.
+
+    Such a difference can be intended, so it is reported only for a session that has a fault.
+    """
     for node in (fault.node, fault.peer):
         address = parse_ipv4(dict(node.annotations).get(ADDRESS_ANNOTATION, "").partition("/")[0])
         if address and node.internal_ip and address != node.internal_ip and not fault.correction:
@@ -709,7 +715,10 @@ def _node_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
 
 
 def _reflector_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
-    """Return a gap for each cluster without a route reflector or, in a full mesh, without observed nodes."""
+    """Return a gap for each cluster without a route reflector or, in a full mesh, without observed nodes.
+
+    The expected sessions of such a cluster are undefined. NET-ROUTE-003 reports the violation.
+    """
     if plan.bgp is BgpTopology.FULL_MESH:
         return _node_gaps(plan, inventory)
     return [

@@ -160,7 +160,10 @@ def _mismatch_cause(region: RegionPlan, kind: str) -> str | None:
 
 
 def _planned_identity(plan: Plan, region: RegionPlan) -> dict[str, object]:
-    """Return a region's planned ASN, and Cilium cluster name and id, by kind; unset ones are omitted."""
+    """Return a region's planned ASN, and Cilium cluster name and id, by kind; unset ones are omitted.
+
+    The route reflector cluster id is not included, because NET-ROUTE-003 covers it.
+    """
     identifiers: dict[str, object] = {}
     if region.as_number is not None:
         identifiers[AS] = region.as_number

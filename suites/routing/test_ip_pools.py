@@ -404,7 +404,10 @@ def _tunnel_source_sets(plan: Plan, inventory: Inventory, forwarding: Forwarding
         return sets
 
     def can_deviate(row: FilterSet) -> bool:
-        """Return whether an IP set of tunnel sources needs checking: it is empty, or not only local nodes."""
+        """Return whether an IP set of tunnel sources needs checking: it is empty, or not only local nodes.
+
+        A set with only local nodes cannot be wrong, and differs between nodes.
+        """
         if row.name not in names or row.region not in remote:
             return False
         local = all(covers(plan.region(row.region).node_cidrs, member) for member in row.members)
@@ -414,7 +417,10 @@ def _tunnel_source_sets(plan: Plan, inventory: Inventory, forwarding: Forwarding
 
 
 def _cluster_setting_deviations(plan: Plan, inventory: Inventory, identity: MeshIdentity) -> list[Finding]:
-    """Return findings for missing and unplanned tunnel sources in a cluster's default FelixConfiguration."""
+    """Return findings for missing and unplanned tunnel sources in a cluster's default FelixConfiguration.
+
+    A missing subnet has the same effect as a missing firewall rule.
+    """
     subject, accepted = ClusterRef(identity.region), identity.accepted_tunnel_sources
     findings = _source_deviations(subject, accepted, plan, inventory, identity.region)
     if not (missing := _missing_sources(accepted, plan, inventory, identity.region)):

@@ -72,7 +72,10 @@ def _ribs(plan: Plan, routing: Routing) -> dict[NodeKey, _Rib]:
 
 @dataclass
 class _BlockRoutes:
-    """A tally of routes from nodes to remote IPAM blocks: reached by probes, only learned, wrong or undecided."""
+    """A tally of routes from nodes to remote IPAM blocks: reached by probes, only learned, wrong or undecided.
+
+    `left_to_felix` has, by region, the setting that makes Felix instead of BIRD program the routes.
+    """
 
     left_to_felix: Mapping[str, Setting]
     reached: int = 0
@@ -81,7 +84,10 @@ class _BlockRoutes:
     undecided: list[tuple[NodeKey, RemoteBlock]] = field(default_factory=list)
 
     def add(self, node: NodeKey, block: RemoteBlock, probed: ProbedAddresses, rib: _Rib | None) -> None:
-        """Tally a node's route to a block as wrong, reached, undecided or learned, from its probes and its RIB."""
+        """Tally a node's route to a block as wrong, reached, undecided or learned, from its probes and its RIB.
+
+        A probe that got through outweighs the RIB, because the kernel can keep a stale route.
+        """
         if problem := rib and _find_problem(block, probed, rib):
             self.wrong.append((node, (block, problem)))
         elif probed.reached:
@@ -137,7 +143,10 @@ def test_nodes_reach_or_have_learned_all_remote_blocks(
 
 
 def _left_to_felix(plan: Plan, settings: RouteSettings) -> dict[str, Setting]:
-    """Return, by region, the setting that makes Felix instead of BIRD program the routes between nodes."""
+    """Return, by region, the setting that makes Felix instead of BIRD program the routes between nodes.
+
+    BIRD then finds those routes in the kernel.
+    """
     regions = {
         route.region
         for route, _ in distinct_rows(settings.routing.routes)

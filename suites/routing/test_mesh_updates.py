@@ -85,8 +85,9 @@ def _check_updates(
 
 
 def _has_no_backends(trials: Sequence[LoadBalancingTrial], region: str) -> bool:
-    """Return whether no node reached a region's backends of the global Service, although it works in that region.
+    """Return whether not even a region's own nodes use its backends of the global Service, although the Service works.
 
+    That happens when nothing writes the region's EndpointSlices.
     A node's failed connections do not matter if it reaches the region's pods directly, and the Service works on it.
     """
     own = (trial for trial in trials if trial.region == region and trial.served_by)

@@ -391,7 +391,10 @@ def _unplanned_prefix(
 
 
 def _originators(routing: Routing, prefix: IPv4Network) -> set[NodeKey]:
-    """Return the nodes that have the prefix only from a source other than BGP; none if AS paths were read."""
+    """Return the nodes that have the prefix only from a source other than BGP; none if AS paths were read.
+
+    Without AS paths, nothing else shows where a prefix originates.
+    """
     if not routing.from_node_status:
         return set()
     holders: dict[bool, set[NodeKey]] = {True: set(), False: set()}
@@ -907,7 +910,7 @@ class _BlockRoutes:
     def check_route(
         self, fib: _Fib, nodes: Sequence[NodeKey], block: RemoteBlock, route: FibRoute, *, is_covering: bool
     ) -> None:
-        """Record whether a route to a block discards packets, bypasses the tunnel or has a wrong next hop."""
+        """Record whether a route to a block discards packets, or else bypasses the tunnel or has a wrong next hop."""
         if route.kind != "unicast":
             self.missing += product(nodes, [(block, _Problem(_describe_kind(route), kind=route.kind))])
             return
@@ -939,7 +942,10 @@ class _BlockRoutes:
         *,
         is_covering: bool,
     ) -> None:
-        """Record a route as misdirected if a next hop is not the block's owner, or as unknown if that is unclear."""
+        """Record a route as misdirected if a next hop is not the block's owner, or as unknown if that is unclear.
+
+        `is_covering` tells a route that covers the block from a more specific one.
+        """
         if unexpected := fib.unexpected_next_hops(block, route, endpoints):
             qualifier = "" if is_covering else f"more specific route {route.prefix} has "
             text = f"{qualifier}next hop {format_list(map(fib.describe_host, unexpected))}"
@@ -1057,7 +1063,7 @@ class _PlannedPrefixes:
         return None if origin in (None, *expected) or None in expected else f"belongs to {format_list(sorted(owners))}"
 
     def is_external(self, prefix: IPv4Network) -> bool:
-        """Return whether the prefix overlaps no planned pod, service or node CIDR."""
+        """Return whether the prefix overlaps no planned pod, service or node CIDR, and so draws no such traffic."""
         regions = self._plan.regions
         return not any(
             overlaps((*region.pod_cidrs, region.service_cidr, *region.node_cidrs), prefix) for region in regions

@@ -220,7 +220,7 @@ def _describe_rpo(plan: Plan, outages: Sequence[Outage]) -> str:
 
 
 def _check_goals(plan: Plan, database: Database) -> tuple[list[Finding], list[Finding]]:
-    """Return (violations, gaps) for CockroachDB's survival goals, or PostgreSQL's synchronous replication."""
+    """Return (violations, gaps) for CockroachDB's survival goals and DB-SURV-012, or PostgreSQL's replication mode."""
     subject = "the database"
     if database.engine == POSTGRESQL:
         expected = "synchronous cross-region replication"
@@ -380,7 +380,10 @@ def _post_recovery_gaps(outage: Outage, recovered: float) -> list[Finding]:
 
 
 def _rejoin_stalls(plan: Plan, outage: Outage) -> list[str]:
-    """Describe surviving regions' stalls above the budget during the rejoin; [] unless a majority survived."""
+    """Describe surviving regions' stalls above the budget during the rejoin; [] unless a majority survived.
+
+    Without a quorum, there was no service that could stall.
+    """
     if 2 * len(outage.regions) >= len(plan.regions):
         return []
     return [

@@ -128,7 +128,10 @@ def _count_quorate_ranges(
 
 
 def _check_writes_stop_and_resume(plan: Plan, outage: Outage, limit: float) -> Findings:
-    """Check that no region acknowledged a write during the outage, and that survivors resume within `limit` seconds."""
+    """Check that no region acknowledged a write during the outage, and that survivors resume within `limit` seconds.
+
+    Only the surviving regions must show that writes were attempted.
+    """
     found = Findings()
     for region in plan.regions:
         writes = _check_minority_writes(outage, region.name)

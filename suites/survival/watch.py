@@ -20,7 +20,7 @@ from meshproof.suites.survival import test_control_plane, test_failover
 
 
 def watch_catalogue() -> Catalogue:
-    """Return the requirements that a watch can verify."""
+    """Return the requirements that `meshproof watch` can verify."""
     return Catalogue((*watch_requirements(), *load_catalogue().select(["DB-SURV", REQUIREMENT])), failure_modes={})
 
 
@@ -59,7 +59,10 @@ def _check_survival(plan: Plan, record: Outage) -> dict[str, Verdict]:
 
 
 def _check_service(plan: Plan, result: WatchResult) -> Verdict:
-    """Verify that the database was degraded for at most the RTO during a watch, and that stopped nodes returned."""
+    """Verify that the database was degraded for at most the RTO during `meshproof watch`, and was healthy at the end.
+
+    Database nodes may be down while others serve, provided that they return.
+    """
     totals = result.totals
     redundancy = [indicator for indicator in totals.indicators if indicator.kind is Kind.REDUNDANCY]
     found = check_service(
@@ -94,7 +97,10 @@ def _total_downtime(totals: Totals) -> float:
 
 
 def _check_final_health(plan: Plan, result: WatchResult) -> Findings:
-    """Check that the database was healthy when the watch ended. It fails only if overdue and fully observed."""
+    """Check that the database was healthy when `meshproof watch` ended.
+
+    An unhealthy one is only a gap if the rejoin budget had not run out, or if other observations failed.
+    """
     if not result.unhealthy:
         return Findings()
     expected = f"healthy within {plan.budgets.rejoin.total_seconds():g} s of the change"

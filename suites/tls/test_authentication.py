@@ -85,7 +85,10 @@ def _is_separate(tls: Tls, handshake: PresentedChain) -> bool:
 
 
 def _console_defect(tls: Tls, handshake: PresentedChain) -> str:
-    """Return why a client would reject a console port's TLS handshake, or "". Host names are not checked."""
+    """Return why a client would reject a console port's TLS handshake, or "". Host names are not checked.
+
+    The name under which browsers reach the port is unknown.
+    """
     if not handshake.chain:
         return f"TLS handshake failed: {handshake.detail}" if handshake.verified is False else ""
     if not handshake.chain[0].server and _is_separate(tls, handshake):
@@ -97,7 +100,7 @@ def _console_defect(tls: Tls, handshake: PresentedChain) -> str:
 
 
 def _console_remarks(tls: Tls, handshakes: list[PresentedChain], declared: list[PresentedChain]) -> Iterator[str]:
-    """Yield one remark per defect of the console certificates (ui.crt) whose CA is not declared."""
+    """Yield one remark per defect of the console certificates (ui.crt) with an undeclared CA. SQL works regardless."""
     separate = [handshake for handshake in handshakes if handshake not in declared]
     for defect, affected in grouped((_console_defect(tls, handshake), handshake) for handshake in separate).items():
         if not defect:

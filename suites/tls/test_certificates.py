@@ -503,7 +503,7 @@ def _is_secret_needed(database: DatabasePlan, tls: Tls, region: str, stem: str) 
 
 
 def _mounts_deleted_root_key(tls: Tls, region: str) -> bool:
-    """Return whether a region's pods mount a root client key that none of its Secrets holds any more."""
+    """Return whether a region's pods mount a root client key that no Secret holds, so new pods could not mount it."""
     stored = {entry.private_key for entry in tls.secrets if entry.region == region}
     files = [file for file in tls.files if file.region == region]
     keys = [file.key for file in files if file.path.endswith(f"/client.{ROOT}.key")]
@@ -513,7 +513,10 @@ def _mounts_deleted_root_key(tls: Tls, region: str) -> bool:
 def _secret_defects(
     location: str, entries: Mapping[str, SecretEntry], stem: str, *, needs_ca: bool
 ) -> Iterator[Finding]:
-    """Report a Secret that lacks a certificate, its key or a needed ca.crt, or whose key does not match."""
+    """Report a Secret that lacks a certificate, its key or a needed ca.crt, or whose key does not match.
+
+    The certificate and the key are named `STEM.crt` and `STEM.key`, or as in a Secret of type TLS.
+    """
     of_type_tls = f"{stem}.crt" not in entries and entries.keys() & TLS_PAIR
     certificate, key = TLS_PAIR if of_type_tls else (f"{stem}.crt", f"{stem}.key")
     names = [CA_ENTRY, certificate, key]
@@ -588,7 +591,10 @@ def _invalid_certificates(
 
 
 def _ending_client_access(tls: Tls, budget: timedelta) -> Iterator[Finding]:
-    """Yield advisories if the run's own client certificate is invalid, or it or a replaced CA expires soon."""
+    """Yield advisories if the run's own client certificate is invalid, or it or a replaced CA expires soon.
+
+    These are advisories because they keep only some clients out.
+    """
     expected = f"valid until {tls.at + budget:%Y-%m-%d}"
     for own in tls.client_chain:
         if observed := _date_problem(own, tls.at, _min_validity(own, budget, renewed=False)):

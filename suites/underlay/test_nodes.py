@@ -124,7 +124,10 @@ def _unanswered_pings(results: Mapping[NodePair, PairResult]) -> list[tuple[Node
 def _ping_gaps(
     results: Mapping[NodePair, PairResult], inventory: Inventory, with_tcp: set[NodePair]
 ) -> Iterator[Finding]:
-    """Yield gaps for missing or inconclusive pings between nodes; where TCP passes, NET-POD-002 can overrule them."""
+    """Yield gaps for missing or inconclusive pings between nodes; where TCP passes, NET-POD-002 can overrule them.
+
+    Between such nodes, a ping could show no more than that ICMP is filtered.
+    """
     others = {pair: result for pair, result in results.items() if pair not in with_tcp}
     yield from _pair_gaps(others, inventory, "a conclusive ping")
     connected = {pair: result for pair, result in results.items() if pair in with_tcp}
@@ -284,7 +287,7 @@ def test_pods_reach_the_mesh_control_plane(
 ) -> Verdict:
     """Verify that a pod that reaches one remote cluster's mesh control plane reaches all of them (NET-UNDR-011).
 
-    That one is the control: policy lets the pod use the port and, as the underlay has no route back to a pod, its
+    The reached cluster is the control: policy lets the pod use the port and, as the underlay has no route to a pod, its
     packets leave with the address of its node. Without it, a failure may be hardening that does not affect the node.
     """
     expected = "the port of the mesh control plane is not filtered between nodes"
@@ -670,7 +673,10 @@ def _wrong_sysctls(deviations: list[tuple[NodeKey, tuple[str, str, str]]], inven
 
 
 def _sysctl_deviations(forward: KernelSetting, bridge: KernelSetting | None) -> Iterator[tuple[str, str, str]]:
-    """Yield (sysctl, expected, observed) for IP forwarding or bridge netfilter that is off, now or after a reboot."""
+    """Yield (sysctl, expected, observed) for IP forwarding or bridge netfilter that is off, now or after a reboot.
+
+    br_netfilter may be absent, because Calico and Cilium use no bridge.
+    """
     if forward.value != "1":
         yield IP_FORWARD, "1", forward.value or "absent"
     if forward.persistence_known and forward.persistent != "1":

@@ -29,7 +29,7 @@ class Selectable:
     """An endpoint or network set that a rule's selector can match.
 
     Attributes:
-        labels: including inherited labels.
+        labels: its own labels and the inherited ones.
         ports: (name, lowercase protocol, number) of each named port.
     """
 

@@ -120,7 +120,7 @@ class RemoteEndpointCache:
         self._notify()
 
     def apply_event(self, name: str, resource: Resource, kind: ChangeKind, obj: KubeObject) -> None:
-        """Apply a watch event to the cache of cluster `name`. Late events of a removed cluster are ignored."""
+        """Cache a watch event of cluster `name`, unless it was removed: a cancelled watch may still deliver one."""
         if name not in self._objects:
             return
         cached = self._objects[name][resource]

@@ -60,7 +60,7 @@ class FelixEntityRule:
     Attributes:
         selector: selects endpoints and network sets; None matches any address.
         not_selector: excludes endpoints and network sets; set only if `selector` is None.
-        nets: None matches any address.
+        nets: the CIDRs to match; None matches any address.
     """
 
     selector: Predicate | None = None
@@ -100,7 +100,7 @@ class FelixPolicy:
         path: the prefix of its rule comments: "gnp/deny-all", "np/web/allow-front", "knp/web/front".
         sort_key: (order, name), its position within the tier.
         selects: matches the pods that it applies to.
-        ingress: None if the policy does not apply to that direction; likewise `egress`.
+        ingress: the ingress rules, or None if the policy does not apply to ingress; likewise `egress`.
     """
 
     path: str

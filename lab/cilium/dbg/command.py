@@ -220,7 +220,7 @@ async def _get(client: EtcdClient, key: str, command: Namespace) -> CliReply:
 
 
 async def troubleshoot(agent: AgentApi) -> CliReply:
-    """Run `troubleshoot clustermesh`: test a new connection to each remote kvstore. The exit code is always 0."""
+    """Run `troubleshoot clustermesh`: test a new connection to each remote kvstore. Exits with 0 even on failure."""
     names = [remote.name for remote in (await agent.state()).remotes]
     sections = await asyncio.gather(*(_troubleshoot_cluster(agent, name) for name in names))
     return CliReply(f"Found {len(names)} cluster configurations\n" + "".join(sections))

@@ -50,10 +50,10 @@ class PolicyEnforcer:
 
     Args:
         node: the name of the node and of its network namespace.
-        watch: the cluster's resources.
+        watch: the caches of the cluster's Kubernetes resources.
         semantics: the agent's version-dependent behavior.
         settings: the data of cilium-config.
-        view: returns the agent's current state.
+        view: returns the agent's local endpoints, known nodes and remote clusters.
         changed: set whenever an input of policy changes.
     """
 

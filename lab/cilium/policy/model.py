@@ -184,7 +184,7 @@ class PortProtocol:
 
     Attributes:
         protocol: "tcp", "udp" or "sctp".
-        first: 0 matches all ports.
+        first: the first port of the range; 0 matches all ports.
         name: the container port name, or "" for a numeric range.
     """
 
@@ -199,9 +199,9 @@ class AgentRule:
     """One entry of a policy's ingress, ingressDeny, egress or egressDeny list.
 
     Attributes:
-        peers: None matches all peers.
-        ports: None matches all ports and protocols.
-        icmp_types: matched instead of `ports` unless None.
+        peers: the sources (ingress) or destinations (egress) to match; None matches all peers.
+        ports: the destination ports to match; None matches all ports and protocols.
+        icmp_types: the ICMP types to match instead of `ports`, or None to use `ports`.
         name: the rule's path, such as "ccnp/NAME/ingressDeny/0".
     """
 

@@ -62,7 +62,10 @@ def _rows_queued() -> Fault:
 
 
 def _writes_repeated() -> Fault:
-    """Return a fault that simulates unsafe retries with a trigger that inserts each row of `ledger` twice."""
+    """Return a fault that simulates unsafe retries with a trigger that inserts each row of `ledger` twice.
+
+    A trigger is needed because the workload never retries, and TLS rules out a replaying proxy.
+    """
     return _insert_trigger_fault(
         "database-writes-repeated",
         "a non-idempotent write is applied twice",
@@ -74,7 +77,10 @@ def _writes_repeated() -> Fault:
 
 
 def _insert_trigger_fault(name: str, summary: str, requirement: str, table: str, timing: str, body: str) -> Fault:
-    """Return a fault that attaches a PL/pgSQL row trigger to `table` when the test database creates that table."""
+    """Return a fault that attaches a PL/pgSQL row trigger to `table` when the test database creates that table.
+
+    The test database inherits an event trigger from `template1` that does so.
+    """
     return database_fault(
         name,
         summary,

@@ -77,7 +77,10 @@ def _divert(a: LabNode, b: LabNode, next_hop: str) -> tuple[Step, ...]:
 
 
 def _route_pods_in_vpc(lab: LabTopology, a: LabNode, b: LabNode) -> Iterator[Step]:
-    """Yield steps that let the VPCs carry unencapsulated traffic between the pods of two nodes."""
+    """Yield steps that let the VPCs carry unencapsulated traffic between the pods of two nodes.
+
+    They add VPC routes and security group rules for both nodes' blocks, and disable the source/destination check.
+    """
     for node, other in ((a, b), (b, a)):
         region = lab.region(node.region)
         router, checked = router_location(region), f"element bridge {TABLE} {CHECKED} {{ {node.alias} }}"

@@ -23,7 +23,7 @@ _IP_ICMP_HEADER_BYTES = 28
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the path MTU faults that need no CNI-specific steps."""
+    """Yield the path MTU faults that need no CNI-specific steps; modules `calico` and `cilium` have the others."""
     first, second, third = lab.regions
     calico = lab.cni is Cni.CALICO_BGP
     # IP-in-IP copies DF to the outer header (RFC 2003, section 3.1), so a narrow hop between nodes affects pods too.

@@ -255,7 +255,10 @@ class SetConntrack:
 
 @dataclass(frozen=True)
 class FillConntrack:
-    """A fault step that fills 85% of a node's conntrack table with UDP flows over loopback."""
+    """A fault step that fills 85% of a node's conntrack table with UDP flows over loopback.
+
+    Lowering the table's limit instead is possible only on the host.
+    """
 
     location: str
 

@@ -10,7 +10,10 @@ from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults that corrupt TCP payloads or tamper with TCP handshakes, while connections still succeed."""
+    """Yield the faults that corrupt TCP payloads or tamper with TCP handshakes, while connections still succeed.
+
+    They are on workers, and also on control plane nodes, which take no part in the bulk transfers.
+    """
     yield from _payloads(lab)
     yield from _handshakes(lab)
 

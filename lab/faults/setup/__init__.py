@@ -12,5 +12,8 @@ from meshproof.model.plan import Cni
 
 
 def missing_steps(lab: LabTopology) -> Iterator[Fault]:
-    """Yield faults that each omit or mistype one step of the mesh's set-up; with native routing, only network steps."""
+    """Yield faults that each omit or mistype one step of the mesh's set-up; with native routing, only network steps.
+
+    The lab must have a database.
+    """
     return discover_faults(f"{__name__}.network" if lab.cni is Cni.NATIVE else __name__, lab)

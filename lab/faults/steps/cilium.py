@@ -280,7 +280,10 @@ def add_scraper_rule(rules: Rules) -> None:
 
 
 def misspell_field(policy: dict[str, Any]) -> dict[str, Any]:
-    """Return a patch that misspells `fromEndpoints` in a Cilium policy; only the last-applied annotation keeps it."""
+    """Return a patch that misspells `fromEndpoints` in a Cilium policy; only the last-applied annotation keeps it.
+
+    This is the effect of `kubectl apply --validate=false`: the API server prunes the unknown field.
+    """
     spec = deepcopy(policy["spec"])
     spec["ingress"][FROM_CLIENTS]["fromEndpoint"] = spec["ingress"][FROM_CLIENTS].pop("fromEndpoints")
     applied = {"apiVersion": "cilium.io/v2", "kind": _KIND, "metadata": {"name": NAME}, "spec": spec}

@@ -74,7 +74,7 @@ class WriteMemberFile:
     """A fault step that writes a file in a database pod through SQL, then reloads PostgreSQL's configuration.
 
     Attributes:
-        path: absolute, or relative to the data directory.
+        path: the file's path, absolute or relative to the data directory.
         change: maps the previous content (None if the file is absent) to the new content.
     """
 
@@ -126,7 +126,10 @@ def _copy_to_program(command: str) -> str:
 
 
 def serve_plaintext_console(plan: DatabasePlan, region: LabRegion, clients: Iterable[LabRegion]) -> tuple[Step, ...]:
-    """Return steps that serve plain HTTP on the console port of a region's database pod, to the pods of `clients`."""
+    """Return steps that serve plain HTTP on the console port of a region's database pod, to the pods of `clients`.
+
+    This simulates a TLS-terminating proxy.
+    """
     location, sources = pod_location(plan, region.name), ", ".join(str(client.plan.pod_cidr) for client in clients)
     rule = f"ip saddr {{ {sources} }} tcp dport {plan.console_port} redirect to :{_PLAIN_PORT}"
     redirect = NftFilter(location, chain("prerouting", rule, kind="nat", priority=-100))
@@ -359,7 +362,10 @@ for folder in pathlib.Path("/proc").iterdir():
 
 @dataclass(frozen=True)
 class BlockClientFailover:
-    """A fault step that drops new SQL connections from clients in the primary's region to other regions."""
+    """A fault step that drops new SQL connections from clients in the primary's region to other regions.
+
+    The connections of that region's own database pod are exempt.
+    """
 
     lab: LabTopology
 

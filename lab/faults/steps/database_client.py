@@ -120,7 +120,10 @@ def standby_regions(admin: LabAdmin) -> Sequence[str]:
 
 
 def has_failed_over(lost: str) -> Confirm:
-    """Return a condition that Patroni has a leader and a sync standby, and no member in `lost`; true on CockroachDB."""
+    """Return a condition that Patroni has a leader and a sync standby, and no member in `lost`; true on CockroachDB.
+
+    After the loss of the region `lost`, it takes Patroni's TTL to become true.
+    """
 
     def confirm(admin: LabAdmin) -> bool:
         if database_of(admin.plan).engine == COCKROACHDB:

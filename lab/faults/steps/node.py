@@ -75,7 +75,7 @@ class RegisterAgain:
         admin.create(self.node.region, "/api/v1/nodes", before | {"metadata": metadata})
 
     def heal(self, admin: LabAdmin, saved: None) -> None:
-        """Do nothing: the recreated Node needs no repair."""
+        """Do nothing: the recreated Node stops looking new as it ages."""
 
 
 def node_is_not_ready(node: LabNode) -> Confirm:
@@ -273,7 +273,8 @@ def while_down(
 ) -> RunProcess:
     """Return a step that runs a script on `node`, which applies `reaction` while all `servers` refuse a TCP port.
 
-    A timeout does not count as a failure. The reaction lasts for `hold_down` after a server has recovered.
+    This simulates a health script. A timeout does not count as a failure. The reaction lasts for `hold_down` after a
+    server has recovered.
     """
     arguments = [[str(server.address) for server in servers], port, hold_down.total_seconds()]
     return RunProcess(
@@ -289,7 +290,10 @@ def stop_forwarding(_admin: LabAdmin) -> tuple[Sequence[str], Sequence[str]]:
 
 
 def while_cordoned(node: LabNode, region: LabRegion, reaction: Reaction) -> RunProcess:
-    """Return a step that runs a script on `node`, which applies `reaction` for as long as the node is cordoned."""
+    """Return a step that runs a script on `node`, which applies `reaction` for as long as the node is cordoned.
+
+    This simulates automation that takes a node out of service on cordon, before it is drained.
+    """
     unschedulable = r'--output=jsonpath={.spec.unschedulable}{"\n"}'
     watch = in_node(region.nodes[0], "kubectl", "get", "node", node.name, "--watch", unschedulable)
     return RunProcess(node_location(node), lambda admin: python(_WHILE_CORDONED, json.dumps([watch, *reaction(admin)])))

@@ -20,7 +20,10 @@ def node_ruleset(admin: LabAdmin, node: LabNode, table: str) -> str:
 
 
 def region_ruleset(admin: LabAdmin, region: LabRegion, table: str) -> str:
-    """Return the concatenated listings of an nftables table ("FAMILY NAME") from all nodes of a region."""
+    """Return the concatenated listings of an nftables table ("FAMILY NAME") from all nodes of a region.
+
+    All nodes are read because a check may have moved a pod to another node.
+    """
     return "".join(node_ruleset(admin, node, table) for node in region.nodes)
 
 
@@ -32,7 +35,7 @@ def table_has(region: LabRegion, table: str, text: str, *, present: bool = True)
 def rules_lack(region: LabRegion, table: str, comment: str, text: str = "") -> Confirm:
     """Return a condition that no nftables rule in a region has both the comment prefix `comment` and `text`.
 
-    In a lab that is in use, the table also has the rules of other policies.
+    In a lab with other teams' workloads, the table also has the rules of other policies.
     """
 
     def confirm(admin: LabAdmin) -> bool:

@@ -55,7 +55,7 @@ class TunRelay:
     """Relay packets of a node through a TUN device. The second forwarding pass decrements their TTL.
 
     Attributes:
-        selector: an `ip rule` selector for the packets.
+        selector: an `ip rule` selector for the packets to relay.
         delay: the added latency.
         jitter: the maximum of a further, random delay. It reorders packets.
         set_df: whether to set the Don't Fragment bit.

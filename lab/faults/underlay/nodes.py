@@ -101,7 +101,7 @@ def _between(source: LabNode, target: LabNode) -> str:
 
 
 def _offset_probe_clock(node: LabNode) -> RunCommand:
-    """Return a step that gives the node a probe image whose Python reports the time 30 s ahead."""
+    """Return a step that gives the node a probe image whose Python is 30 s ahead; a lab cannot set the host clock."""
     layer = images.program_layer({"usr/local/bin/python3": _CLOCK_OFFSET_WRAPPER.encode()})
     archive = b64encode(images.archive({images.PYTHON: {}}, [layer])).decode()
     load = "ctr --namespace=k8s.io images import"

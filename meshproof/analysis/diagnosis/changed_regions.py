@@ -24,9 +24,9 @@ class AddedRegions:
     """Evidence that the mesh has regions that the environment file does not list.
 
     Attributes:
-        evidence: a clause.
-        cidrs: those outside the plan that every cluster accepts as another cluster's.
-        has_members: the database runs there. Otherwise a region may as well be half removed.
+        evidence: a clause for reports, such as "every cluster is configured to connect to ...".
+        cidrs: the CIDRs outside the plan that every cluster accepts as another cluster's.
+        has_members: the database runs in those regions. Otherwise a region may as well be half removed.
     """
 
     evidence: str
@@ -65,7 +65,10 @@ class MeshExtent:
         return None
 
     def removed(self) -> Iterator[RemovedRegion]:
-        """Yield the unreachable regions that the database or the other clusters' configuration no longer includes."""
+        """Yield the unreachable regions that the database or the other clusters' configuration no longer includes.
+
+        A region that is merely lost is still a peer of the others, and still has database members.
+        """
         for cluster in self.unreachable:
             if cluster.answering or cluster.during_run or self._may_have_members(cluster.region):
                 continue
@@ -87,7 +90,10 @@ class MeshExtent:
         return {value for value, regions in holders.items() if 1 < len(set(regions)) >= len(self._reachable)}
 
     def _unplanned_members(self) -> str:
-        """Describe the live database members in unplanned regions; "" unless more members are live than planned."""
+        """Describe the live database members in unplanned regions; "" unless more members are live than planned.
+
+        Without such a surplus, they are planned members with a wrong region name.
+        """
         live = [node for node in self.database.nodes if node.live] if self.database else []
         if len(live) <= count_planned_nodes(self.plan):
             return ""
@@ -124,7 +130,10 @@ class MeshExtent:
         return frozenset(cidr for cidr in self._in_every_cluster(accepted) if not overlaps(planned, cidr))
 
     def _may_have_members(self, region: str) -> bool:
-        """Return whether the database may have a member in a region. One in no other planned region counts too."""
+        """Return whether the database may have a member in a region. One in no other planned region counts too.
+
+        A dead member has no region once it has left gossip, and a locality may have another name for the region.
+        """
         if self.database is None:
             return False
         if not self.database.nodes or any(gap.region != region for gap in self.database.gaps_in("nodes", "liveness")):
@@ -133,7 +142,10 @@ class MeshExtent:
         return any(region_of_node(self.plan, node) not in others for node in self.database.nodes)
 
     def _may_be_forwarded(self, region: str) -> bool:
-        """Return whether a cluster still forwards the region's DNS zone; True if no DNS facts were gathered."""
+        """Return whether a cluster still forwards the region's DNS zone; True if no DNS facts were gathered.
+
+        A peer that has a DNS name looks like a missing one, so a removed region's zone must have been given up too.
+        """
         return self.dns is None or any(owner.name == region for _, owner, _ in planned_forwards(self.plan, self.dns))
 
     def _is_unpeered(self, region: RegionPlan) -> bool:

@@ -73,7 +73,10 @@ def with_inferred_step(requirement: str, located: LocatedFinding, steps: Iterabl
 
 @dataclass(frozen=True)
 class RegionTraffic:
-    """The results of a run's probes and BGP sessions between regions, from which missing set-up steps are inferred."""
+    """The results of a run's probes and BGP sessions between regions, from which missing set-up steps are inferred.
+
+    A kind of facts that was not gathered is empty, and is no evidence.
+    """
 
     plan: Plan
     inventory: Inventory
@@ -130,7 +133,10 @@ class RegionTraffic:
         return InferredStep(SetupStep.MESH_FIREWALL, _pairs(closed), (_PORTS,), cause, check)
 
     def _tunnel_firewall(self) -> InferredStep:
-        """Infer the region pairs whose tunnel a firewall drops: their nodes connect, but their pods do not."""
+        """Infer the region pairs whose tunnel a firewall drops: their nodes connect, but their pods do not.
+
+        Replies use the tunnel too, so one missing rule cuts both directions.
+        """
         pairs = frozenset(filter(self._may_be_lost_in_the_network, self._cut & self._connected))
         within = sorted(region for region in self._without_local_traffic if any(region in pair for pair in pairs))
         traffic = tunnel_traffic(self.plan)
@@ -140,7 +146,10 @@ class RegionTraffic:
         return InferredStep(SetupStep.TUNNEL_FIREWALL, pairs, (_PODS, _LOCAL_PODS), cause, check)
 
     def _pod_routes(self) -> InferredStep:
-        """Infer the region pairs that lack VPC routes for pods: pod traffic fails in both directions."""
+        """Infer the region pairs that lack VPC routes for pods: pod traffic fails in both directions.
+
+        Unlike a stateful firewall, one missing route also loses the replies.
+        """
         pairs = frozenset(filter(self._may_be_lost_in_the_network, self._cut))
         rules = check_rules(self.plan, ALL_TRAFFIC, self._directions(pairs), cidrs="pod_cidrs")
         cause = "no pod of these regions reaches the other: a peering or a route is missing, or both firewalls drop it"

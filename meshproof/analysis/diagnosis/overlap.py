@@ -44,7 +44,7 @@ class Pods(Enum):
 
 @dataclass(frozen=True)
 class Extent:
-    """The nodes or path, and the traffic, that a finding concerns. An empty attribute overlaps anything.
+    """The nodes or path, and the traffic, of a finding. An empty attribute is unknown, and overlaps anything.
 
     Attributes:
         ends: one for nodes or a region, and two for a path.
@@ -122,7 +122,7 @@ class Topology:
     Attributes:
         leaves: the nodes that are not route reflectors.
         hosts: the node of each pod, by (region, name).
-        traffic: what the checks of a layer send.
+        traffic: by layer, the protocols and ports that its checks send.
         database_nodes: the nodes of the pods in the database's namespaces.
         own_addresses: the addresses of the pods that the checks use.
         other_addresses: the addresses of other teams' pods.

@@ -58,20 +58,20 @@ class Violation:
     """A violated or inconclusive requirement, with the objects that it affects.
 
     Attributes:
-        layer: the layer assigned by the check; None means that of the requirement.
+        layer: the layer that the check assigned to its findings; None if the requirement's layer applies.
         extents: the paths and the traffic that its findings concern.
         sends: the traffic that its check sends; empty if unknown. A cause in the network must affect that traffic.
         setting: the setting that all its findings name, if that setting is a root cause (`Setting.is_root`).
-        effects: `Finding.effects`, which is the same for all its findings.
-        symptom_of: `Finding.symptom_of`, which is the same for all its findings.
-        state: `Finding.state`, which is the same for all its findings.
-        step: that of `Finding.correction`, which is the same for all its findings.
-        from_object: an object shows that step to be missing or wrong.
+        effects: the ids of the only requirements that it can explain; None if the catalogue's links all apply.
+        symptom_of: a requirement id. If set, only a violation of it, or a cause of one, explains this violation.
+        state: the state of the pods or nodes that its findings report as down; None for other findings.
+        step: the set-up step that all its findings report as missing or wrong, if any.
+        from_object: an observed object shows that `step` is missing or wrong; otherwise it is only inferred.
         losses: where its paths lose packets; empty unless all of them were traced.
-        nodes: the nodes that each of its findings is on, or has alone at one end of its path.
+        nodes: the nodes common to all its findings, as their location or as the only node at one end of their path.
         ends_at_unready_pods: all its findings are paths to pods that are not Ready.
         isolated: the node of all its failed paths, if that node's paths fail both within its cluster and to others.
-        isolates_mesh_api: that node is the only one of its cluster to run clustermesh-apiserver.
+        isolates_mesh_api: the node `isolated` is the only one of its cluster to run clustermesh-apiserver.
     """
 
     requirement: Requirement
@@ -562,7 +562,10 @@ def _shared_node(remote: Violation, other: Violation) -> Place | None:
 
 
 def _supplies_values(cause: Violation, step: Violation) -> bool:
-    """Return whether `cause` violates an addressing requirement and `step` does not, so that `step` may follow."""
+    """Return whether `cause` violates an addressing requirement and `step` does not, so that `step` may follow.
+
+    A wrong address plan makes the objects that are compared with it look wrong.
+    """
     return cause.requirement.layer is Layer.ADDRESSING and step.requirement.layer is not Layer.ADDRESSING
 
 
@@ -623,7 +626,10 @@ def _fails_although_allowed(effect: Violation) -> bool:
 
 
 def _hides_new_pods(cause: Violation, effect: Violation) -> bool:
-    """Return whether `cause` keeps the policy engine from learning of new pods, and `effect` tests such pods."""
+    """Return whether `cause` keeps the policy engine from learning of new pods, and `effect` tests such pods.
+
+    The probes between other pods can still pass.
+    """
     requirement = effect.requirement
     measures_policy = requirement.layer is Layer.POLICY and bool(requirement.symptom_of)
     if cause.is_down:

@@ -187,10 +187,10 @@ def load_corefile(
     """Parse a Corefile and validate its directives as CoreDNS does at start-up.
 
     Args:
-        files: (name, text) pairs, as for `parse_corefile`.
+        files: ("CONFIGMAP/KEY", text) pairs: the Corefile, then the files that it may import.
         versions: the releases that must all accept it; by default the latest known.
-        mounts: as for `parse_corefile`.
-        default_port: likewise.
+        mounts: (path in the container, file name or "" for a directory), starting with the Corefile.
+        default_port: the value of CoreDNS's flag `-dns.port`, for plain DNS addresses without a port.
     """
     corefile = parse_corefile(files, mounts, default_port)
     # After a syntax error, lines may have landed in the wrong block.

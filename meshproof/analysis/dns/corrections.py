@@ -36,7 +36,10 @@ Files = dict[str, str]
 
 
 def upstreams_of(plan: Plan, dns: Dns, owner: str) -> list[str]:
-    """Return the ADDRESS[:PORT] entries to which other clusters should forward the DNS zone of the region `owner`."""
+    """Return the ADDRESS[:PORT] entries to which other clusters should forward the DNS zone of the region `owner`.
+
+    If Services are not routed and nothing exposes the region's DNS, its nodes' addresses with `NODE_PORT` are assumed.
+    """
     if plan.services_routed:
         cluster_ip = plan.region(owner).dns_address
         exists = any((frontend.region, frontend.address) == (owner, cluster_ip) for frontend in dns.frontends)

@@ -130,7 +130,10 @@ def _is_namespace_of(plan: Plan, dns: Dns, client: str, owner: str, rule: ZoneFo
 
 
 def forwards_to(dns: Dns, client: str, owner: str, forward: Forward) -> bool:
-    """Return whether a `forward` has an upstream that is a DNS address of the region `owner` and not of `client`."""
+    """Return whether a `forward` has an upstream that is a DNS address of the region `owner` and not of `client`.
+
+    An address can belong to both where their service CIDRs overlap. The client's own Service then gets the query.
+    """
     regions = {frontend.region for frontend in dns.frontends if (frontend.address, frontend.port) in forward.targets}
     return owner in regions and client not in regions
 
@@ -155,7 +158,10 @@ def untested_without_zones(plan: Plan, dns: Dns) -> Verdict | None:
 
 
 def remote_forward(plan: Plan, dns: Dns, region: str, owner: str, host: str = "name") -> RemoteForward | None:
-    """Return the `forward` by which `region` resolves `host` in the zone of `owner`; None without a specific one."""
+    """Return the `forward` by which `region` resolves `host` in the zone of `owner`, or None.
+
+    A `forward` that also covers other regions' zones does not count.
+    """
     zone = remote_zone(plan, dns, region, owner)
     hops = trace_from_pod(dns, region, f"{host}.{zone}")
     if plan.uses_clusterset or not hops or not (forward := hops[-1].forward):
@@ -181,7 +187,10 @@ def kube_dns_corefile(domain: str) -> Corefile:
 
 
 def with_stub_domains(corefile: Corefile, files: Sequence[tuple[str, str]], max_ttl: int | None = None) -> Corefile:
-    """Return the Corefile with a server block per `stubDomains` entry in `files`, or with a problem if invalid."""
+    """Return the Corefile with a server block per `stubDomains` entry in `files`, or with a problem if invalid.
+
+    `files` are ("CONFIGMAP/KEY", text) pairs.
+    """
     file, text = next((file for file in files if file[0].endswith("/stubDomains")), ("", ""))
     try:
         domains = json.loads(text.strip() or "{}")

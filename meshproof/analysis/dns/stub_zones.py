@@ -20,7 +20,7 @@ def server_block(zone: str, upstreams: Iterable[str], port: int = 53) -> str:
 
 
 def imports_custom_blocks(corefile: str) -> bool:
-    """Return whether a Corefile imports server blocks from the ConfigMap coredns-custom, as on k3s and AKS."""
+    """Return whether a Corefile imports blocks from coredns-custom, as on k3s and AKS, which overwrite the Corefile."""
     return bool(_CUSTOM_IMPORT.search(corefile))
 
 

@@ -46,7 +46,7 @@ class Snapshot:
 
     Attributes:
         plan: None if the run's setup failed.
-        facts: those of `FAMILIES` that the run gathered.
+        facts: the gathered facts that can be compared, by their name in `FAMILIES`, such as "routing".
         kubernetes: API server versions by region.
     """
 
@@ -107,7 +107,10 @@ def _rtts(run: Snapshot) -> Iterator[tuple[str, float]]:
 
 
 def _setting_changes(before: Snapshot, after: Snapshot) -> Iterator[Change]:
-    """Yield the settings that differ between two runs, one change for all nodes or regions with the same difference."""
+    """Yield the settings that differ between two runs, one change for all nodes or regions with the same difference.
+
+    A new or deleted node is listed only once, and not with each of its settings.
+    """
     old_nodes, new_nodes = _nodes(before), _nodes(after)
     listed = {region for region, _ in old_nodes} & {region for region, _ in new_nodes}
     replaced = {node for node in old_nodes ^ new_nodes if node[0] in listed}

@@ -39,7 +39,7 @@ class Key:
     """The key by which a setting, such as a route or an MTU, is matched between two runs.
 
     Attributes:
-        part: the field of the fact family that it comes from, as in `Gap.parts`.
+        part: the field of the facts from which the setting comes, such as "routes"; gaps use the same names.
         node: empty for a cluster-wide value.
         optional: compared only if both runs have it, because it is sampled or another key reports its absence.
     """

@@ -13,7 +13,7 @@ from meshproof.model.verdict import Finding, GapReason
 def may_connect(plan: Plan, source: str, target: str, port: int, role: str = CLIENT) -> bool:
     """Return whether a role's pods in the region `source` may connect to a TCP port of the database in `target`.
 
-    A file that does not describe the database's policy closes nothing.
+    It is True if the environment file does not describe the database's policy.
     """
     if source != target and port in firewalled_ports(plan):
         return False
@@ -23,7 +23,7 @@ def may_connect(plan: Plan, source: str, target: str, port: int, role: str = CLI
 
 
 def firewalled_ports(plan: Plan) -> frozenset[int]:
-    """Return the database ports that a firewall may close between regions: the console port, or none."""
+    """Return the database ports that a firewall may close between regions. It has to admit only SQL and RPC."""
     return frozenset() if plan.underlay.admits_probes else frozenset({database_of(plan).console_port})
 
 
@@ -67,7 +67,7 @@ def may_fail_over(plan: Plan, source: str) -> bool:
 
 
 def stand_in_remark(plan: Plan) -> str:
-    """Return a remark if some clients of the lab's PostgreSQL stand-in may not connect across regions; else ""."""
+    """Return a remark if clients of the PostgreSQL stand-in had to connect from another region than theirs; or ""."""
     database = database_of(plan)
     pairs = plan.ordered_pairs()
     if database.engine == COCKROACHDB or all(may_connect(plan, a.name, b.name, database.sql_port) for a, b in pairs):

@@ -78,7 +78,10 @@ def _with_missing_secret(plan: Plan, down: Down, finding: Finding) -> Finding:
 
 
 def _with_init(plan: Plan, pod: DatabasePod, finding: Finding) -> Finding:
-    """Return the finding with advice to check whether the database is new and needs `cockroach init`, or lost data."""
+    """Return the finding with advice to check whether the database is new and needs `cockroach init`, or lost data.
+
+    Pods that lost their stores wait just like new ones, and `cockroach init` would hide that loss.
+    """
     database = database_of(plan)
     host = f"--host={database.pod_fqdn(pod.region, pod.name)}:{database.rpc_port}"
     init = (PROGRAM, "init", host, *_init_flags(pod, database.certificate_folder))

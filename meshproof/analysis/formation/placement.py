@@ -82,7 +82,8 @@ def loses_quorum(
 ) -> bool:
     """Return whether a group of ranges (`unit`) would lose its quorum if these regions were lost.
 
-    Voters of unknown region count as lost. With `spared`, each region loses only one node, which is none of those.
+    Voters of unknown region count as lost. With `spared` (node names), each region loses only one node, and not a
+    spared one.
     """
     hit = [
         replica.region
@@ -109,7 +110,7 @@ def is_shared(unit: Placement) -> bool:
 
 
 def by_actual_region(plan: Plan, database: Database) -> Database:
-    """Return the database facts with each replica assigned to the region of its pod, whatever its locality says."""
+    """Return the database facts with each replica in its pod's region: an outage hits a pod whatever its locality."""
     regions = {node.name: "" if node.live is False else region_of_node(plan, node) for node in database.nodes}
     with_tier = {node.name for node in database.nodes if node.region}
 
@@ -139,7 +140,7 @@ class Survival:
 
     Attributes:
         survives: None if unknown.
-        declared: it fails only through data in `database.single_region`.
+        declared: only data that `database.single_region` exempts would be unavailable.
     """
 
     database: str

@@ -36,7 +36,7 @@ def explain_refusal(message: str, code: str) -> str:
 def explain_rejection(message: str, code: str) -> str:
     """Return an error with its reason if the server refused the statement or does not know its syntax; else "".
 
-    A statement that worked before an outage is no such mismatch.
+    Do not use it for a statement that worked before an outage: the server evidently knows that syntax.
     """
     if (refusal := explain_refusal(message, code)) or not code.startswith(MISMATCHES):
         return refusal

@@ -46,7 +46,7 @@ def classify_result(error: SqlFailure | None, *, read: bool = False, notices: tu
 
     Args:
         error: None on success.
-        read: whether it is read-only.
+        read: whether the statement is read-only.
         notices: the server's warnings, including their details.
     """
     if read:

@@ -86,7 +86,10 @@ def observed_value(operation: Operation) -> tuple[RegisterValue, ...]:
 
 
 def _events(operations: Sequence[Operation]) -> list[tuple[float, bool, int]]:
-    """Return (time, is_completion, operation number) of all invocations and successful completions, sorted by time."""
+    """Return (time, is_completion, operation number) of all invocations and successful completions, sorted by time.
+
+    At equal times invocations come first, so that such operations are concurrent.
+    """
     invocations = [(operation.invoked, False, operation.number) for operation in operations]
     completions = [
         (operation.completed, True, operation.number)
@@ -108,7 +111,7 @@ def _linearize(
     writes = [(other, operation) for other, operation in pending.items() if operation.op_type is not OperationType.READ]
 
     def apply_reads(value: RegisterValue, linearized: frozenset[int]) -> Configuration:
-        """Return the search state with every pending read of `value` linearized, which leaves the value unchanged."""
+        """Return the search state with all pending reads of `value` linearized, which is safe: reads change nothing."""
         matching = [other for other, output in reads if output == value and other not in linearized]
         return (value, linearized.union(matching)) if matching else (value, linearized)
 
@@ -179,7 +182,7 @@ def _shrink(operations: Sequence[Operation], invalid: Operation) -> list[Operati
 
 
 def _since(start: float, operations: Sequence[Operation]) -> list[Operation]:
-    """Return the operations that can take effect after `start`. Those that began earlier become optional."""
+    """Return the operations that can take effect after `start`. Those pending then are optional: they may be done."""
     later = [
         _relax(operation, operation.invoked > start)
         for operation in operations

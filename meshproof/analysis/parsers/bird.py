@@ -258,7 +258,7 @@ def _parse_bgp(name: str, info: str, lines: Iterable[str]) -> BgpStatus:
 
 
 def _error(info: str, state: str) -> str:
-    """Return the error text in the Info column of `show protocols`, without the BGP state before it; "" if none."""
+    """Return the error in the Info column of `show protocols`, after the state (which a disabled session omits)."""
     return info.removeprefix(state).strip()
 
 

@@ -43,7 +43,7 @@ class RemoteStatus:
     """A remote cluster connection in the output of `status`. See `meshproof.model.facts.RemoteCluster`.
 
     Attributes:
-        ready: does not imply `synced`.
+        ready: the agent reports the connection as ready, which does not imply `synced`.
         synced: nodes, endpoints, identities and services have completed their initial sync; None before 1.14.
         cluster_id: None until the remote cluster's configuration has been retrieved.
         status: the etcd client's status message.
@@ -242,7 +242,10 @@ def _status_json(status: Any) -> AgentStatus:
 
 
 def _identity_range(lowest: int, highest: int) -> tuple[int | None, int]:
-    """Return (cluster id or None, identity bits), derived from the range of identities that an agent allocates."""
+    """Return (cluster id or None, identity bits), derived from the range of identities that an agent allocates.
+
+    The range of cluster id 0 starts after the 256 reserved identities.
+    """
     size = highest + 1 - lowest
     if lowest == 0 or size & (size - 1):
         return (0 if lowest == 256 else None), IDENTITY_BITS
@@ -255,7 +258,10 @@ def _masquerades(masquerading: Mapping[str, Any]) -> bool:
 
 
 def _has_answered(status: str) -> bool:
-    """Return whether Cilium's status message for a remote etcd shows at least one connected endpoint."""
+    """Return whether Cilium's status message for a remote etcd shows at least one connected endpoint.
+
+    Cilium's field `connected` says only that a client exists (Cilium issue 29161).
+    """
     return re.search(r"\b[1-9]\d*/\d+ connected", status) is not None
 
 
@@ -506,7 +512,7 @@ def _json_of(value: str) -> dict[str, Any]:
 
 
 def without_logs(output: str) -> str:
-    """Return the output of a Cilium command without log lines and outer whitespace. Some commands log to stdout."""
+    """Return a command's output, stripped and without the log lines that `cilium-dbg kvstore` mixes into stdout."""
     return _LOG_LINE.sub("", output).strip()
 
 

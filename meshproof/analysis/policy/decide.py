@@ -55,7 +55,7 @@ class Evaluator:
 
 
 def dead_rules(snapshot: PolicySnapshot) -> tuple[DeadRule, ...]:
-    """Return the policy rules that never match, each with the reason, except those of meshproof's own policies."""
+    """Return the rules that never match, with reasons, except those for probe pods, which match only during a run."""
     find = find_dead_calico_rules if snapshot.engine is Engine.CALICO else find_dead_additive_rules
     return tuple(dead for dead in (*find(snapshot), *snapshot.ignored) if not is_probe_policy(dead.rule))
 

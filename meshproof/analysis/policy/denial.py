@@ -69,7 +69,7 @@ class DenialFinder:
         self._cached_chains = cache(self._build_exact_chains)
 
     def find(self, flow: Flow, directions: Iterable[Direction]) -> Denial | None:
-        """Return a flow's denial in the first of `directions` in which policy certainly denies it, or None."""
+        """Return a flow's first certain denial in `directions`, whatever is unknown about the other one; or None."""
         for direction in directions:
             if flow.subject(direction).kind is not EndpointKind.POD:
                 continue

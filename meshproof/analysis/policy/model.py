@@ -281,9 +281,9 @@ class PolicySnapshot:
         namespaces: labels by (cluster, namespace).
         service_accounts: labels by (cluster, namespace, name).
         options: the default engine settings.
-        options_by_cluster: overrides; clusters can differ during an upgrade.
+        options_by_cluster: the engine settings of single clusters, which can differ during an upgrade.
         ignored: the policies that their cluster's CNI does not enforce. They are not in `policies`.
-        rejected: those of them that the engine did not accept.
+        rejected: the ignored policies that the engine did not accept.
     """
 
     engine: Engine

@@ -30,7 +30,10 @@ def overridden_rules(view: ClusterView, pod: Endpoint, path: str) -> Iterator[tu
 
 
 def _not_before(own: CalicoPolicy, ordered: list[CalicoPolicy]) -> list[CalicoPolicy]:
-    """Return the policies that Calico may evaluate after `own`: the later ones, and all of its tier and order."""
+    """Return the policies that Calico may evaluate after `own`: the later ones, and all of its tier and order.
+
+    Calico's releases break ties differently.
+    """
     ranks = [(policy.tier, policy.order) for policy in ordered]
     return ordered[ranks.index((own.tier, own.order)) :]
 

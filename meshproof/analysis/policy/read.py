@@ -188,7 +188,7 @@ def _of_other_engines(objects: Iterable[ApiObject]) -> Iterator[UnmodelledPolicy
 
 
 def rejection_of(policy: Mapping[str, Any]) -> str:
-    """Return the error with which the CNI rejected a policy object, from its `status`; "" if there is none."""
+    """Return the CNI's error in a policy's status conditions or, before Cilium 1.15, in a node's status; or ""."""
     status = policy.get("status") or {}
     failed = (
         condition.get("message") or f"{condition['type']} is False"
@@ -299,7 +299,7 @@ def _network_set(resource: ApiObject) -> NetworkSet:
 
 
 def _services(policies: Policies) -> Iterator[Service]:
-    """Yield the Services, with backends, that evaluation needs: all where a rule refers to one, and DNS Services."""
+    """Yield, with backends, all Services of the clusters where a rule refers to one, and those `dns_labels` needs."""
     regions = {policy.region for policy in policies.objects if any(key in policy.document for key in SERVICE_KEYS)}
     pods = grouped(((pod.region, pod.namespace), pod) for pod in policies.endpoints)
     for service in policies.services:

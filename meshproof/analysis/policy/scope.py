@@ -293,7 +293,10 @@ def _scopes(read: Policies, kept: Policies, namespaces: set[tuple[str, str]]) ->
 
 
 def _widened_gaps(policies: Policies, scopes: Iterable[PolicyScope]) -> Iterator[Gap]:
-    """Yield the facts' gaps. Where policies were omitted, a gap in pods or labels is also one in the policy objects."""
+    """Yield the facts' gaps. Where policies were omitted, a gap in pods or labels is also one in the policy objects.
+
+    An omitted policy may select a pod that was not read.
+    """
     regions = {scope.region for scope in scopes if scope.omitted_objects}
     unread = set(policies.gaps_in("endpoints", "namespaces", "accounts", "services")) - set(policies.gaps_in("objects"))
     for gap in policies.gaps:

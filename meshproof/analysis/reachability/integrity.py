@@ -77,7 +77,10 @@ def corrupting_places(comparisons: Sequence[PayloadComparison]) -> Iterator[Find
 
 
 def corruption_finding(subject: str, *, changed: int, compared: int, layer: Layer | None = None) -> Finding:
-    """Return the finding that `changed` of `compared` payload bytes arrived corrupted over TCP."""
+    """Return the finding that `changed` of `compared` payload bytes arrived corrupted over TCP.
+
+    One byte is enough: neither load nor loss changes what TCP delivers.
+    """
     return Finding(
         subject,
         "the bytes that were sent",

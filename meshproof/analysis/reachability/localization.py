@@ -34,8 +34,8 @@ class Place:
     """A node ("NODE"), direction ("A -> B") or link ("A <-> B") that explains failed probes. An end can be a region.
 
     Attributes:
-        pairs: the failing cells that it explains, and no earlier place does.
-        failures: the sum over all its cells that no earlier place explains, as is `trials`.
+        pairs: the failing node pairs that it explains, and no earlier place does.
+        failures: the failed probes of all its node pairs that no earlier place explains, out of `trials`.
     """
 
     name: str
@@ -55,10 +55,12 @@ def count_cells(counts: Iterable[tuple[NodePair, int, int]]) -> Cells:
 
 
 def localize(cells: Cells, limit: float = 0.0, *, directed: bool = True) -> list[Place]:
-    """Return the nodes, links and directions whose failure rate significantly exceeds `limit`, the largest first.
+    """Return the nodes, links and directions whose failure rate significantly exceeds `limit`.
+
+    The place that explains the most failing pairs comes first.
 
     Args:
-        cells: the observations. Pairs that were not observed count neither for nor against a place.
+        cells: (failures, trials) by node pair. Unobserved pairs count neither for nor against a place.
         limit: the tolerated rate. With 0 and `directed`, every failure is explained.
         directed: False for round trips, which do not show the direction of a fault.
     """
@@ -97,7 +99,8 @@ def localize(cells: Cells, limit: float = 0.0, *, directed: bool = True) -> list
 def localize_connections(cells: Cells, limit: float = 0.0) -> list[Place]:
     """Return the nodes, links and directions that explain failed connections, which may fail from one end only.
 
-    Links and nodes come first. A direction, from the client to the server, explains what fails in only one.
+    That happens with NAT or a stateful firewall. Links and nodes come first. A direction, from the client to the
+    server, explains what fails in only that direction.
     """
     places = localize(cells, limit, directed=False)
     explained = {pair for place in places for pair in place.pairs}
@@ -105,7 +108,10 @@ def localize_connections(cells: Cells, limit: float = 0.0) -> list[Place]:
 
 
 def _places(pair: NodePair, *, directed: bool) -> Iterator[str]:
-    """Yield the names of the nodes, links and directions on a node pair's path, two per rank, most specific first."""
+    """Yield the names of the nodes, links and directions on a node pair's path, two per rank, most specific first.
+
+    A position that does not apply to the pair is "".
+    """
     source, target = qualify_name(pair.source), qualify_name(pair.target)
     here, there = map(RegionRef, pair.regions)
     remote = here != there
@@ -131,7 +137,8 @@ def _places(pair: NodePair, *, directed: bool) -> Iterator[str]:
 def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Finding], list[str]]:
     """Return (violations, remarks) for sampled Service and DNS requests, naming the failing target or client node.
 
-    The positive control is a response to the same kind of request in the same region, from any node or replica.
+    A target is named if it fails for all its clients, and otherwise the client. The positive control is a response to
+    the same kind of request in the same region, from any node or replica.
     """
     limit = 2 * plan.budgets.loss  # a request and its response
     groups = grouped(((sample.source[0], sample.kind, sample.zone), sample) for sample in samples)
@@ -190,7 +197,10 @@ def _is_about_target(finding: Finding) -> bool:
 
 
 def describe_samples(samples: Iterable[ServiceSample]) -> str:
-    """Return a suffix for a verdict's measurement, with the 95 % upper bound of the paths' failure rates; or ""."""
+    """Return a suffix for a verdict's measurement: the highest 95 % upper bound of any path's failure rate.
+
+    Paths that always failed are ignored. The result is "" if no other path was sampled.
+    """
     counts = [(sample.failures, sample.trials) for sample in samples if sample.failures < sample.trials]
     bound = max((upper_bound(*count, _CONFIDENCE) for count in set(counts)), default=0)
     return f"; below {bound:.0%} failures on each of {len(counts)} paths" if counts else ""

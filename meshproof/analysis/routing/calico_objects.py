@@ -99,7 +99,8 @@ def as_number_advice(
 ) -> Advice:
     """Return advice for a cluster without its planned ASN: a fix if changing it is safe, otherwise what to check.
 
-    A peer refuses a session with another ASN than it has configured (RFC 4271, 6.2).
+    The change is safe only if no peer can need the present ASN: a peer refuses a session with another ASN than it has
+    configured (RFC 4271, 6.2).
     """
     region = plan.region(identity.region)
     planned, present = region.as_number, identity.as_number
@@ -127,7 +128,7 @@ def as_number_advice(
 
 
 def _require_peers(identity: MeshIdentity, configuration: MeshConfiguration) -> Precondition:
-    """Return the precondition that a cluster still has exactly the BGPPeers that the run observed."""
+    """Return the precondition that a cluster still has only the observed BGPPeers: a new one can depend on its ASN."""
     names = sorted({peering.name for peering in configuration.peerings if peering.region == identity.region})
     arguments = "get", _resource(identity, "BGPPeer"), "-o", "jsonpath={.items[*].metadata.name}"
     return Precondition(Kubectl(identity.region, arguments), " ".join(names))
@@ -208,7 +209,7 @@ def _has_planned_services(region: RegionPlan, inventory: Inventory) -> bool:
 
 
 def tunnel_sources_fix(identity: MeshIdentity, missing: Sequence[IPv4Network]) -> Fix:
-    """Return the fix that adds the `missing` subnets to Felix's `externalNodesList`, so it accepts their tunnels."""
+    """Return the fix that appends the `missing` subnets to Felix's `externalNodesList`, so it accepts their tunnels."""
     listed = format_list(missing, limit=len(missing))
     text = f"Add {listed} to `externalNodesList` in FelixConfiguration/default of {identity.region}."
     if "externalNodesList" in identity.incomplete_fields:

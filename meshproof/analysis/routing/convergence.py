@@ -22,7 +22,7 @@ class ExpectedChange:
 
     Attributes:
         subject: the affected object; matches `Sample.subject`.
-        at: the time of the change.
+        at: the time of the change, in monotonic seconds like `until`.
         appears: true for an addition, false for a removal.
         until: the end of sampling, or the time of the subject's next change.
         budget: the allowed convergence time; zero for an invariant.
@@ -176,7 +176,7 @@ def check_convergence(expected: str, history: ConvergenceHistory) -> Verdict:
 
 
 def _node_of(observer: str) -> str:
-    """Return the node that an observer's name refers to, or else the name. Unlike a pod name, a waiver can match it."""
+    """Return the node in an observer's name, or else the name. No waiver can match a pod name: it varies by run."""
     return next((NodeRef(place.region, place.node) for place in locate(observer).places if place.node), observer)
 
 

@@ -38,7 +38,7 @@ class RemoteBlock:
         region: the block's cluster.
         owners: the names of the owning nodes; several only if NET-ADDR-010 is violated.
         endpoints: the owners' InternalIPs; empty if they are not in the inventory.
-        vacated: its owners are `departed_owners`, so it needs no route.
+        vacated: its owners are absent or deleted nodes, so it needs no route.
     """
 
     region: str
@@ -157,7 +157,7 @@ def planned_nodes(plan: Plan, inventory: Inventory) -> list[Node]:
 
 
 def prefix_table(routes: Iterable[Route]) -> PrefixTable[Route]:
-    """Return a node's routes as a table for longest-prefix lookups, without the default route."""
+    """Return a node's routes as a longest-prefix table, without the default route, which leads out of the mesh."""
     return PrefixTable((route.prefix, route) for route in routes if route.prefix.prefixlen)
 
 

@@ -69,7 +69,8 @@ class MeshFixes:
     def install_api_server(self, region: str) -> Advice:
         """Return the advice for a cluster without clustermesh-apiserver.
 
-        A load balancer needs the cloud's annotations, without which it would be public, so that has no fix.
+        The fix uses a NodePort. A load balancer gets no fix, because it would be public without the cloud's
+        annotations.
         """
         for planned in self.plan.regions:
             if (service := self.service(planned.name)) and service.kind != "NodePort":
@@ -132,7 +133,10 @@ class MeshFixes:
         return (*self._unchanged_release(region), *commands) if self._namespace(region) else ()
 
     def _unchanged_release(self, region: str) -> Iterator[Precondition]:
-        """Yield preconditions that the observed Cilium pods still exist, as a sign of an unchanged Helm release."""
+        """Yield preconditions that the observed Cilium pods still exist, as a sign of an unchanged Helm release.
+
+        meshproof cannot read a release, but a change of it replaces these pods.
+        """
         for app in ("cilium", KVSTORE):
             if pod := self._pod(region, app):
                 yield require_object(region, pod.namespace, f"pod/{pod.name}", exists=True)

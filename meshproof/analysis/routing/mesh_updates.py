@@ -27,7 +27,7 @@ class Explanation:
     Attributes:
         advice: None if the facts do not narrow the requirement's next check.
         step: the step of the set-up that is likely to be missing or wrong.
-        needs_control: it holds only if something else shows that the test of a global Service works in this mesh.
+        needs_control: the cause holds only if something else shows that the global Service test works in this mesh.
     """
 
     cause: str

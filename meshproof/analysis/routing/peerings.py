@@ -159,7 +159,7 @@ class Peerings:
         return (create_calico_object(identity, "BGPPeer", name, spec, taken),) if identity else ()
 
     def _stale(self, region: RegionPlan, remote: RegionPlan) -> list[BgpPeering]:
-        """Return a region's BGPPeers to nodes of `remote` whose peer address no node has any longer."""
+        """Return a region's BGPPeers for addresses of `remote` that no node has. A router's BGPPeer is left out."""
         addresses = {node.internal_ip for node in self.inventory.registered_nodes}
         return [
             peering
@@ -169,7 +169,7 @@ class Peerings:
         ]
 
     def _password(self, region: RegionPlan, remote: RegionPlan) -> Spec:
-        """Return the `password` field for a new BGPPeer to `remote` if the other end uses one; otherwise {}."""
+        """Return a new BGPPeer's TCP MD5 `password`, from an existing Secret, if the other end has one; else {}."""
         addresses = {node.internal_ip for node in self.speakers(region)}
         opposite = [peering for peering in self._of(remote) if peering.peer_ip in addresses and peering.authenticated]
         if not opposite:

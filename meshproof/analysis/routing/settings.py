@@ -56,7 +56,7 @@ def pool_without_snat(addressing: Addressing, pod: ProbeEndpoint) -> Setting | N
 
 
 def pool_without_tunnel(addressing: Addressing, region: str, prefix: IPv4Network) -> Setting | None:
-    """Return the encapsulation setting of a region's IPPool for a remote prefix, if only the owner's pool tunnels."""
+    """Return the mode of a region's IPPool for a remote prefix as a setting, if it is Never but the owner tunnels."""
     pools = [pool for pool in addressing.pools if prefix.subnet_of(pool.cidr)]
     owner = next((pool for pool in pools if pool.allocates_to_pods and pool.encapsulation != "none"), None)
     for pool in pools:
@@ -128,7 +128,7 @@ class RouteSettings:
     def withholding(self, nodes: Collection[NodeKey], prefix: IPv4Network, origin: str) -> Setting | None:
         """Return the BGP filter or IP pool setting that keeps a prefix of `origin` from nodes of one other region.
 
-        None unless a setting rejects it on every Established session over which it could come closer to them.
+        None unless a setting rejects the prefix on every Established session that could bring it closer to `nodes`.
         """
         if not self.configuration.filters and not any(pool.export_disabled for pool in self.addressing.pools):
             return None

@@ -23,7 +23,7 @@ def require_headroom(plan: Plan, loads: Sequence[NodeLoad], mode: OutageMode, re
     """Verify that the database nodes left by an outage have enough CPU and disk, and return the predicted load.
 
     Raises:
-        PreconditionError: it is too high, or a planned node is missing from `loads`.
+        PreconditionError: the predicted load is too high, or a planned node is missing from `loads`.
     """
     database = database_of(plan)
     if database.engine == POSTGRESQL:

@@ -96,7 +96,10 @@ def missing_nodes(plan: Plan, database: Database) -> Iterator[Finding]:
 
 
 def check_readiness(replies: Iterable[HealthResponse]) -> Findings:
-    """Return a violation for each database health endpoint that is silent or fails, and a gap for HTTP 3xx or 4xx."""
+    """Return a violation for each database health endpoint that is silent or fails, and a gap for HTTP 3xx or 4xx.
+
+    A node that drains, or has just died, still counts as live but fails here.
+    """
     found = Findings()
     for reply in replies:
         finding = Finding(PodRef(reply.region, reply.pod), f"200 at {reply.path}", reply.describe())
@@ -163,7 +166,10 @@ def check_links(plan: Plan, database: Database) -> Verdict:
 
 
 def failing_heartbeats(database: Database) -> Iterator[Finding]:
-    """Yield a finding for each database node whose gauge counts more broken connections than dead nodes explain."""
+    """Yield a finding for each database node whose gauge counts more broken connections than dead nodes explain.
+
+    The gauge is used because the latencies in `database.links` can be stale.
+    """
     if not database.nodes or any(node.live is None for node in database.nodes):
         return  # the gauge also counts the connections to a node that was replaced
     for count in with_failing_heartbeats(database):

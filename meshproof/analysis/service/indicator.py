@@ -53,7 +53,7 @@ class Indicator:
 
     Attributes:
         symptom: the worst that was seen, such as "up to 3 ranges without a leader".
-        seconds: for how long it was present in total.
+        seconds: for how long the symptom was present in total.
         doubtful: further seconds in which it seemed present, but statements were refused or a control was missing.
         streak: the number of consecutive observations at the end that show it.
         unknown: what could not be observed, or "".

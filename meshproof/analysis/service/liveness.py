@@ -182,7 +182,7 @@ class _Sources:
 
 
 def pod_sign(pod: DatabasePod) -> Sign | None:
-    """Return the best liveness that a database member in this pod can have, and why; None if the pod is healthy."""
+    """Return the best liveness that a database member in this pod can have, and why; None if it is Ready and stays."""
     if pod.node_state is State.NODE_NOT_READY:
         return Sign(Liveness.UNKNOWN, "on a node that is not Ready")
     if pod.phase != "Running" or not pod.started:  # the Ready condition lags behind a crash
@@ -197,7 +197,8 @@ def pod_sign(pod: DatabasePod) -> Sign | None:
 def conclusive_replies(database: Database, region: str) -> Sequence[HealthResponse]:
     """Return the health endpoint replies of a region's database pods; none if only their HTTP port is at fault.
 
-    It is if no node answers on it, and nothing shows that the region's SQL port is silent too.
+    CockroachDB's HTTP port is at fault (DB-FORM-004) if no node answers on it, and nothing shows that the region's SQL
+    port is silent too.
     """
     replies = [reply for reply in database.health if reply.region == region]
     answers = any(reply.status is not None and reply.status not in REJECTED_REQUEST for reply in replies)

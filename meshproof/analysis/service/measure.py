@@ -21,7 +21,10 @@ _CONFIRMATIONS = {Kind.AVAILABILITY: 2, Kind.LATENCY: 3}
 
 @dataclass(frozen=True)
 class Samples:
-    """The SQL operations, range samples and pod samples that measure the database's service; None if not available."""
+    """The SQL operations, range samples and pod samples that measure the database's service.
+
+    They are unordered. A field is None if the database, or an old recording, lacks such samples.
+    """
 
     operations: Sequence[Operation] = ()
     ranges: Sequence[RangeSample] | None = ()
@@ -29,7 +32,7 @@ class Samples:
 
     @classmethod
     def of(cls, outage: Outage) -> "Samples":
-        """Return the samples of an outage, or of one window of a watch."""
+        """Return the samples of an outage, or of one window of `meshproof watch`."""
         ranges = outage.ranges if outage.engine == COCKROACHDB else None
         return cls((*outage.operations, *outage.canaries), ranges, outage.pods)
 
@@ -51,7 +54,10 @@ class Samples:
 
 
 def measure_service(plan: Plan, baseline: Samples, samples: Samples, window: Window) -> list[Indicator]:
-    """Return the indicators of the database's clients, pods and ranges in a window, also those without a symptom."""
+    """Return the indicators of the database's clients, pods and ranges in a window, also those without a symptom.
+
+    `samples` may include those of the baseline.
+    """
     indicators = list(measure_clients(plan, baseline.operations, samples.operations, window))
     if samples.pods is not None:
         indicators += measure_pods(plan, baseline.pods or (), samples.pods, window)
@@ -63,7 +69,10 @@ def measure_service(plan: Plan, baseline: Samples, samples: Samples, window: Win
 def check_service(
     plan: Plan, indicators: Iterable[Indicator], about: Callable[[str], str] = lambda subject: subject
 ) -> Findings:
-    """Return violations for crashes and for symptoms that last longer than the RTO, and gaps for undecided ones."""
+    """Return violations for crashes and for symptoms whose total time exceeds the RTO.
+
+    A symptom that was not observable, may exceed the RTO or persists at the end is a gap.
+    """
     budget = plan.budgets.rto.total_seconds()
     found = Findings()
     for indicator in sorted(indicators, key=lambda indicator: indicator.seconds, reverse=True):

@@ -93,7 +93,10 @@ def _live_nodes(samples: Sequence[RangeSample]) -> int | None:
 
 
 def _majority(snapshot: _Snapshot[RangeSample]) -> list[RangeSample]:
-    """Return the latest sample of each database node that sees a live majority; [] if a live node was not read."""
+    """Return the latest sample of each database node that sees a live majority; [] if a live node was not read.
+
+    Nodes of a lost region count too, because it may rejoin.
+    """
     live = _live_nodes(snapshot.surviving)
     if live is None:
         return _by_node(snapshot.surviving) if snapshot.is_complete else []
@@ -156,7 +159,10 @@ def measure_pods(
 
 
 def _count_crashes(baseline: Sequence[PodSample], samples: Sequence[PodSample], window: Window) -> Counter[str]:
-    """Count the container restarts in the window by REGION/POD, except while a region is expected to be down."""
+    """Count the container restarts in the window by REGION/POD, except while a region is expected to be down.
+
+    A rollout or an eviction replaces the pod, so it does not count as a restart.
+    """
     unready: set[str] = set()
     if window.only_new:
         for sample in baseline:
@@ -175,7 +181,10 @@ def _count_crashes(baseline: Sequence[PodSample], samples: Sequence[PodSample], 
 
 
 def _indicator(kind: Kind, subject: str, what: str, levels: Levels, window: Window) -> Indicator:
-    """Build the indicator of a symptom from its count at each poll. A symptom in only one poll lasts 0 s."""
+    """Build the indicator of a symptom from its count at each poll. A symptom in only one poll lasts 0 s.
+
+    A symptom lasts from the first to the last of the consecutive polls that show it.
+    """
     allowed = RESTARTING if kind is Kind.REDUNDANCY else 0
 
     def is_bad(point: tuple[float, int]) -> bool:

@@ -19,7 +19,10 @@ def check_during_fault(plan: Plan, outage: Outage) -> Findings:
 
 
 def check_after_healing(plan: Plan, outage: Outage) -> Findings:
-    """Check the database's service from the start of healing to the end of an outage, which must have recovered."""
+    """Check the database's service from the start of healing to the end of an outage, which must have recovered.
+
+    Until the recovery, only a surviving majority of regions has to serve. After it, all regions do.
+    """
     injected, recovered = outage.times(Milestone.INJECTING, Milestone.RECOVERED)
     since, until = outage.times(Milestone.HEALING, Milestone.ENDED)
     down = outage.regions if 2 * len(outage.regions) < len(plan.regions) else [region.name for region in plan.regions]
@@ -32,7 +35,10 @@ def check_after_healing(plan: Plan, outage: Outage) -> Findings:
 
 
 def check_all_regions(plan: Plan, outage: Outage) -> Findings:
-    """Check the database's service and recovery when a pod dies in each region; with quorum loss, only recovery."""
+    """Check the database's service and recovery in an outage that kills a pod in every region.
+
+    If a loss of quorum is predicted, or the impact is unknown, only the recovery is checked.
+    """
     found = Findings()
     if outage.impact == Impact():
         since, until = outage.times(Milestone.INJECTING, Milestone.ENDED)
@@ -44,7 +50,10 @@ def check_all_regions(plan: Plan, outage: Outage) -> Findings:
 
 
 def _not_returned(plan: Plan, outage: Outage) -> list[Finding]:
-    """Report the database nodes and pods that were still missing when the rejoin budget ran out after healing."""
+    """Report the database nodes and pods that were still missing when the rejoin budget ran out after healing.
+
+    An outage ends before that budget only if all of them are back.
+    """
     healed, ended = outage.times(Milestone.HEALED, Milestone.ENDED)
     if ended - healed < plan.budgets.rejoin.total_seconds():
         return []

@@ -29,9 +29,9 @@ class Loss:
     """The data that would lose its quorum if one more database member, or all members of a region, failed.
 
     Attributes:
-        member: None if the whole region is lost.
-        units: the data that stops, of that which serves without the members that are not ready.
-        is_certain: False if some of that rests on a member or a connection whose state is unknown.
+        member: the member that fails; None if the whole region is lost.
+        units: the ranges that would lose their quorum. Ranges that already depend on an unready member are left out.
+        is_certain: False if the prediction rests on a member or a connection whose state is unknown.
     """
 
     region: str
@@ -60,7 +60,7 @@ class _Working:
 
 
 class QuorumCount:
-    """Computes which ranges have a quorum, now and after one more loss. It includes data exempt from survival."""
+    """Computes which ranges in use have a quorum, now and after one more loss, even those exempt from survival."""
 
     def __init__(self, plan: Plan, database: Database, members: Sequence[Member], lost_regions: Iterable[str]) -> None:
         self._plan = plan
@@ -105,7 +105,7 @@ class QuorumCount:
 
     @cached_property
     def losses(self) -> list[Loss]:
-        """The further failures, of one ready member or one region, that would cost some ranges their quorum."""
+        """The further failures, of one ready member and then of one region, that would cost ranges their quorum."""
         ready = [member for member in self._members.values() if member.liveness is Liveness.READY]
         by_region = grouped((member.region, member.node) for member in ready)
         serving: defaultdict[str, list[Nodes]] = defaultdict(list)
@@ -154,7 +154,10 @@ def _voters(unit: Placement) -> Nodes:
 
 
 def _unlisted_voters(database: Database, lost_regions: frozenset[str]) -> Iterator[Member]:
-    """Yield a member for each node that has a voting replica but is missing from the database's list of nodes."""
+    """Yield a member for each node that has a voting replica but is missing from the database's list of nodes.
+
+    That happens when the SQL user cannot read the nodes or their stores.
+    """
     listed = {node.name for node in database.nodes}
     for replica in {replica for unit in database.placement for replica in unit.replicas if replica.voter}:
         if replica.node not in listed:

@@ -36,7 +36,7 @@ class Obstacle:
     """A reason why the database is not known to be healthy.
 
     Attributes:
-        is_fault: it degrades the database. What is merely unreadable, or only a risk, does not.
+        is_fault: True if the database is degraded; False if a status is merely unreadable, or there is only a risk.
     """
 
     text: str
@@ -49,8 +49,8 @@ class Quorum:
 
     Attributes:
         holds: None if unknown.
-        failure: if it does not hold, what follows "The database".
-        ranges: how many have no quorum or no leader; 0 if that is not known.
+        failure: without a quorum, the rest of a sentence that begins with "The database", such as "has no quorum".
+        ranges: how many ranges have no quorum or no leader; 0 if that is not known.
         units: the data without a quorum, as far as the placement shows it.
     """
 
@@ -65,8 +65,8 @@ class DatabaseState:
     """The database's health, from its own status and its pods. Each property is computed on first use.
 
     Attributes:
-        database: its own status; None if it was not queried.
-        listing: its pods, and the unreachable clusters.
+        database: the status that the database reports; None if it was not queried.
+        listing: the database's pods, and the unreachable clusters.
     """
 
     plan: Plan
@@ -80,7 +80,7 @@ class DatabaseState:
 
     @property
     def problem(self) -> str:
-        """Why the database is not known to be healthy, or "". An outage or a watch starts only if this is ""."""
+        """Why the database is not known to be healthy, or "". Outages and `meshproof watch` start only if it is ""."""
         return next((obstacle.text for obstacle in self._obstacles()), "")
 
     @cached_property
@@ -90,7 +90,7 @@ class DatabaseState:
 
     @cached_property
     def quorum(self) -> Quorum:
-        """Whether all data has a quorum now. For CockroachDB, replica placement and metrics must both confirm it."""
+        """Whether all data has a quorum now. CockroachDB's placement and metrics must both show it; either refutes."""
         if self.database is None:
             return Quorum(None)
         if has_primary(self.database):

@@ -51,8 +51,8 @@ class Availability:
         baseline_acks: the number of acknowledgements in steady state.
         since: the start of the downtime.
         until: its end: the acknowledgement after the last interruption, or the start of healing.
-        resumed: whether an acknowledgement ended it.
-        outage_acks: the acknowledgements from then until healing; from injection if the downtime was negligible.
+        resumed: whether an acknowledgement ended the downtime.
+        outage_acks: the acknowledgements from `until` to healing; from injection if the downtime was negligible.
         attempted: whether an operation was in flight during the downtime.
         healed_acks: the acknowledgements after healing.
         rejoin_downtime: the longest interval without an acknowledgement since healing started (s).
@@ -77,7 +77,7 @@ class Availability:
         return self.until - self.since
 
     def exceeds(self, budget: float, outage: Outage) -> bool:
-        """Return whether the downtime exceeds a budget (s), less the time of refused or unobserved operations."""
+        """Return whether the downtime, less the time of refused or unobserved operations, exceeds a budget (s)."""
         return self.downtime - excused_time(outage, self.region, self.since, self.until) > budget
 
     @property
@@ -407,7 +407,7 @@ class DowntimeRow:
     """The downtime of reads or writes in one region. Durations are in seconds.
 
     Attributes:
-        downtime: the measured RTO; see `measure_availability`.
+        downtime: the measured RTO: the longest interval without an acknowledgement, for the worst table.
         budgeted_downtime: the value compared with `budget`: `downtime`, or the longest stall in a hitless mode.
         budget: None if the region need not be available.
         resumed: whether service resumed before healing.

@@ -74,7 +74,10 @@ def describe_impact(impact: Impact) -> str:
 
 
 def refusal_remedy(impact: Impact, accepted: Collection[str]) -> str:
-    """Return what the user must do before an outage with an unaccepted or unknown quorum loss can run; else ""."""
+    """Return what the user must do before an outage with an unaccepted or unknown quorum loss can run; else "".
+
+    It suggests --accept-quorum-loss only if it is known which databases lose their quorum.
+    """
     names = [name for name in impact.databases if name not in accepted]
     if ALL in accepted or not (names or impact.unknown):
         return ""
@@ -150,7 +153,10 @@ def _check_accepted_loss(outage: Outage, impact: Impact, found: UserDataFindings
 
 
 def _partly_exempt_canaries(database: DatabasePlan, impact: Impact) -> set[str]:
-    """Return the keys of the canaries whose database loses quorum only for tables in `database.single_region`."""
+    """Return the keys of the canaries whose database loses quorum only for tables in `database.single_region`.
+
+    Which tables these canaries read is unknown.
+    """
     not_exempt = (canary for canary in database.canaries if canary.database not in database.single_region)
     return {CANARY + canary.name for canary in not_exempt if option_name(canary.database) in impact.exempt}
 
@@ -174,7 +180,7 @@ def _check_canaries(plan: Plan, outage: Outage, impact: Impact, found: UserDataF
 def primary_regions(database: DatabasePlan, goals: Iterable[SurvivalGoal]) -> list[str]:
     """Return the primary regions of the user's databases, the most frequent first.
 
-    Those of the canaries decide, else all. A database in `single_region` does not count, nor one without regions.
+    Only the canaries' databases count, if any has a primary region. Databases in `single_region` never count.
     """
     required = (goal for goal in goals if goal.database not in database.single_region)
     primaries = {goal.database: goal.primary for goal in required if goal.primary}

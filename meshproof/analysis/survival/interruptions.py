@@ -21,7 +21,7 @@ class Interruption:
     """A period of unreliable service: errors and stalls less than `STABLE_S` apart. Times are monotonic seconds.
 
     Attributes:
-        since: the last acknowledgement before them, or the start of the window.
+        since: the last acknowledgement before the errors and stalls, or the start of the window.
         until: the first acknowledgement after them, or the end of the window.
         unavailable: the part of that time that the errors and stalls took up (s).
     """
@@ -45,7 +45,7 @@ def find_interruptions(
         responses: the sorted times at which the database served an operation.
         errors: the sorted times at which an operation failed.
         since: the start of the window.
-        until: its end.
+        until: the end of the window.
         stall: a longer interval (s) between two responses is a stall.
     """
     times = [since, *(at for at in responses if since < at < until), until]

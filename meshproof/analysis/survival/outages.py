@@ -99,7 +99,10 @@ def outage_gaps(outage: Outage, *parts: str) -> list[Finding]:
 
 
 def _leaks(outage: Outage) -> list[Finding]:
-    """Return a gap for each sign that an outage's fault was incomplete, such as a reply from a stopped node."""
+    """Return a gap for each sign that an outage's fault was incomplete, such as a reply from a stopped node.
+
+    An incomplete fault proves nothing about the database.
+    """
     effective, healing = outage.at(Milestone.EFFECTIVE), outage.at(Milestone.HEALING)
     if outage.mode not in REGION_LOSS_MODES or effective is None or healing is None:
         return []
@@ -183,7 +186,10 @@ def _unobserved_gaps(outage: Outage) -> Iterator[Finding]:
 
 
 def sample_size_gaps(outage: Outage, availability: Availability) -> list[Finding]:
-    """Return a gap for each phase of an outage in which fewer than `MIN_ACKS` SQL operations were acknowledged."""
+    """Return a gap for each phase of an outage in which fewer than `MIN_ACKS` SQL operations were acknowledged.
+
+    If service did not resume, the phase before healing is skipped: the caller evaluates that failure.
+    """
     phases = [("before the fault", availability.baseline_acks), ("after healing", availability.healed_acks)]
     if availability.resumed:
         phases.insert(1, ("between failover and healing", availability.outage_acks))

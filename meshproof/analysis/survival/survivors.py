@@ -34,8 +34,8 @@ def lost_survivor(
 
     Args:
         survivors: the pods that the outage leaves, as they were before it.
-        samples: those since the outage began, in order.
-        must_be_ready: the outage itself gives a survivor no reason to fail its readiness probe.
+        samples: the listings of the database's pods since the outage began, in order.
+        must_be_ready: count an unready pod as lost, because the outage itself should not fail its readiness probe.
     """
     latest = {sample.region: sample for sample in samples}
     for before in survivors:

@@ -48,7 +48,10 @@ def scope_to_nodes(plan: Plan, inventory: Inventory, networks: CloudNetworks) ->
 
 
 def _expand(group: SecurityGroup, region: RegionPlan, nodes: list[Instance]) -> SecurityGroup:
-    """Return a security group with the cluster's CIDRs added to each rule whose source is a group of all nodes."""
+    """Return a security group with the cluster's CIDRs added to each rule whose source is a group of all nodes.
+
+    Such a rule also covers future nodes and pods.
+    """
     cluster = region.node_cidrs + (region.pod_cidrs if region.allocates_per_pod else ())
     rules = (
         replace(rule, sources=tuple(dict.fromkeys(cluster + rule.sources)))

@@ -52,11 +52,11 @@ class Series:
 
 @dataclass
 class Total:
-    """The attempts, failures and longest downtime of TCP or DNS between two regions, over a whole watch.
+    """The attempts, failures and longest downtime of TCP or DNS between two regions during `meshproof watch`.
 
     Attributes:
-        downtime: the longest (s).
-        began: when that began (Unix time).
+        downtime: the longest downtime (s).
+        began: when the longest downtime began (Unix time).
         failing: whether its last two attempts failed.
     """
 
@@ -72,11 +72,11 @@ class Totals:
     """The downtime, failures and database performance that `meshproof watch` has accumulated so far.
 
     Attributes:
-        series: by service and subject.
+        series: the TCP and DNS totals, by service and then by region pair.
         unobserved: by region, the longest time (s) for which it was not observed.
-        indicators: those of the database's service, against `baseline`.
-        usual: the performance in the baseline.
-        slowest: that of the record with the highest latency.
+        indicators: the symptoms of impaired database service, measured against the samples in `baseline`.
+        usual: the database's performance in the baseline.
+        slowest: the database's performance in the record with the highest latency.
     """
 
     series: dict[Service, dict[str, Total]] = field(default_factory=lambda: {service: {} for service in Service})
@@ -175,7 +175,10 @@ def _times_without_pods(record: Outage, region: str, margin: float) -> list[floa
 
 
 def _down_intervals(record: Outage, attempts: Sequence[Attempt], since: float) -> Iterator[Interval]:
-    """Yield the intervals of downtime in TCP or DNS attempts: interruptions, and runs of consecutive failures."""
+    """Yield the intervals of downtime in TCP or DNS attempts: interruptions, and runs of consecutive failures.
+
+    A run of failures can be too short for an interruption, and still exceed a budget.
+    """
     (end,) = record.times(Milestone.ENDED)
     responses = [attempt.at for attempt in attempts if attempt.ok]
     errors = [attempt.at for attempt in attempts if not attempt.ok]

@@ -18,10 +18,10 @@ class Loss:
     """The loss of a region, as inferred from the samples of `meshproof watch`.
 
     Attributes:
-        mode: the injected outage that it resembles.
-        began: the first of the failures that led up to it.
-        effective: the region's last answer.
-        returned: its next answer, if any.
+        mode: the kind of injected outage that the loss resembles.
+        began: the time of the first failure that led up to the loss.
+        effective: the time of the region's last answer.
+        returned: the time of its next answer; None if it has not returned.
     """
 
     region: str
@@ -32,7 +32,7 @@ class Loss:
 
 
 def find_loss(record: Outage, region: str, replacements: Sequence[Interval]) -> Loss | None:
-    """Return a region's first loss in a watch's record, or None. Failures while probe pods are replaced are ignored."""
+    """Return a region's first loss seen by `meshproof watch`, or None. Probe pod `replacements` are no evidence."""
     (end,) = record.times(Milestone.ENDED)
     inbound = [path for path in record.paths if path.target == region]
     dropped = [path.at for path in inbound if not path.answered and not is_within(path.at, replacements)]
@@ -57,7 +57,10 @@ def find_loss(record: Outage, region: str, replacements: Sequence[Interval]) -> 
 
 
 def with_loss(record: Outage, loss: Loss, recovered: float | None) -> Outage:
-    """Return a watch's record with the name, mode and timeline of an outage of the lost region, for outage checks."""
+    """Return a record of `meshproof watch` with the name, mode and timeline of an outage of the lost region.
+
+    The outage checks can evaluate it. If the region has not returned, its timeline is incomplete.
+    """
     steady, end = record.times(Milestone.STEADY, Milestone.ENDED)
     times = {
         Milestone.STEADY: steady,

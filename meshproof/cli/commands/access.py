@@ -218,7 +218,8 @@ def _lacks_admission_policies(handle: ClusterHandle) -> bool:
 def _refuse_old_clusters(regions: Sequence[str]) -> None:
     """Raise ProvisionError, unless `regions` is empty, to say that they lack ValidatingAdmissionPolicy.
 
-    Without --region, --no-admission-policy would also delete the policy from the clusters that can have one.
+    The remedy names only these regions: without --region, --no-admission-policy would also delete the policy from the
+    clusters that can have one.
     """
     if regions:
         options = ", and then with ".join(f"`--region {region} --no-admission-policy`" for region in regions)
@@ -294,7 +295,10 @@ def _timer_traffic(fleet: Fleet) -> set[tuple[str, Direction]] | None:
 
 
 def _admit_probes(fleet: Fleet, *, revoke: bool, consent: Sequence[str]) -> None:
-    """Apply the network policies that allow probe traffic, where a cluster needs them. `revoke` deletes them."""
+    """Apply the network policies that allow probe traffic, where a cluster needs them. `revoke` deletes them.
+
+    In a cluster that does not need them, they would only isolate the probe pods.
+    """
     traffic = None
     if Capability.PROBE_PODS in fleet.effective_capabilities and not revoke:
         with closing(Clusters(fleet, "rbac")) as clusters:

@@ -125,7 +125,10 @@ def doctor(
 
 
 def _validate(file: Path, *, as_json: bool) -> None:
-    """Validate an environment file offline and print the diagnostics. Raises ProvisionError if it is invalid."""
+    """Validate an environment file offline and print the diagnostics. Raises ProvisionError if it is invalid.
+
+    It covers the keys, CIDRs and waivers, but not the other files that they name.
+    """
     environment = load_environment(file, kubeconfigs=False)
     if isinstance(environment.provider, ProvisionedSettings):
         check_design(environment, files=False)

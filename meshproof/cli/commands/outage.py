@@ -195,7 +195,10 @@ def verify(
 
 
 def refusals_after(run: Run, fleet: Fleet) -> Refusals:
-    """Return a function that lists why a disruption would be refused, given the results of a finished run."""
+    """Return a function that lists why a disruption would be refused, given the results of a finished run.
+
+    It applies the same rules as the run's `Guard`. `fleet` is used only if the run has not read the network policies.
+    """
 
     @cache
     def read(family: str) -> object:
@@ -222,7 +225,10 @@ def _is_complete(folder: Path) -> bool:
 
 
 def _run_to_end(command: Sequence[str]) -> tuple[int, str]:
-    """Run a command and return its exit code and output. After Ctrl-C, wait for it to clean up, and then raise."""
+    """Run a command and return its exit code and output. After Ctrl-C, wait for it to clean up, and then raise.
+
+    `subprocess.run` would kill the command before it has cleaned up.
+    """
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         try:
             output, _ = process.communicate()
@@ -234,7 +240,7 @@ def _run_to_end(command: Sequence[str]) -> tuple[int, str]:
 
 @dataclass(frozen=True)
 class Readings:
-    """The database's placement, health, load and pods before an outage. `health` is an error if a check failed."""
+    """The database's placement, health, load and pods before an outage. `health` is an error unless confirmed."""
 
     placement: Database
     health: Established | PreconditionError
@@ -342,7 +348,10 @@ def describe(
     impacts: Mapping[tuple[str, ...], Impact],
     accepted: Collection[str],
 ) -> Iterator[str]:
-    """Yield the lines on an outage's fault, duration, targets, rollback and impact in each candidate region."""
+    """Yield the lines on an outage's fault, duration, targets, rollback and impact in each candidate region.
+
+    Each candidate is listed because the primary region is known only at run time.
+    """
     plan, mode, durations = fleet.plan, experiment.mode, FaultDurations.of(fleet.plan, experiment)
     relative = {TargetRegions.PRIMARY: "the primary region", TargetRegions.OTHERS: "two non-primary regions"}
     yield f"   Fault:     {TITLES[mode].format(relative.get(experiment.targets) or format_list(min(impacts)))}"
@@ -385,7 +394,10 @@ def read_state(fleet: Fleet) -> Readings:
 
 
 def state_of(plan: Plan, database: DatabaseAdapter, list_pods: Callable[[], Sequence[DatabasePod]]) -> Readings:
-    """Read the database's placement, health, load and pods. Raises ProbeError, or PreconditionError if malformed."""
+    """Read the database's placement, health, load and pods, as a run does before an outage.
+
+    Raises ProbeError, or PreconditionError if the placement is malformed.
+    """
     with reading("the placement of the ranges"):
         placement = database.read_placement()
     try:

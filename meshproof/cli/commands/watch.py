@@ -111,7 +111,10 @@ def _connect(file: Path, expected_loss: str | None) -> Fleet:
 
 
 def _reachable_part(fleet: Fleet) -> Fleet:
-    """Return the fleet without its unreachable regions and, if there are any, without SQL access to the database."""
+    """Return the fleet without its unreachable regions and, if there are any, without SQL access to the database.
+
+    Nothing may be written to a database whose members cannot all be observed.
+    """
     if not fleet.unreachable:
         return fleet
     plan = replace(fleet.plan, regions=tuple(fleet.plan.region(cluster.region) for cluster in fleet.reachable))
@@ -120,7 +123,7 @@ def _reachable_part(fleet: Fleet) -> Fleet:
 
 @dataclass
 class _Session:
-    """The setup, observation, cleanup and evaluation of one watch."""
+    """The setup, observation, cleanup and evaluation of one run of `meshproof watch`."""
 
     run: Run
     fleet: Fleet

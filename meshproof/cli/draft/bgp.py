@@ -25,7 +25,10 @@ def relate_bgp(surveys: Sequence[Survey]) -> None:
 
 
 def _complete_as_numbers(speakers: Sequence[_Speaker]) -> None:
-    """Draft another ASN for each cluster whose own is an unset duplicate, or is not what remote BGPPeers expect."""
+    """Draft another ASN for each cluster whose own is an unset duplicate, or is not what remote BGPPeers expect.
+
+    An ASN that clusters share stays if their BGPPeers agree with it.
+    """
     unnumbered = []
     for survey, configuration in speakers:
         own, named = survey.region["as_number"].value, list(_named_by_peers(survey, speakers))
@@ -61,7 +64,10 @@ def _assume_as_number(survey: Survey, number: int, source: str) -> None:
 
 
 def _complete_reflectors(surveys: Sequence[Survey]) -> None:
-    """Draft the route reflector topology for all clusters if any has reflectors, and note the assumption."""
+    """Draft the route reflector topology for all clusters if any has reflectors, and note the assumption.
+
+    A full mesh in the others is no evidence of intent: it is only what Calico starts with.
+    """
     if not any("route_reflectors" in survey.region for survey in surveys):
         return
     for survey in surveys:

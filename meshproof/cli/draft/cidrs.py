@@ -90,7 +90,10 @@ def record_blocks(survey: Survey, blocks: list[IPv4Network], source: str) -> Non
 
 
 def omit_remote_pools(surveys: Sequence[Survey]) -> None:
-    """Remove from each drafted pod CIDR the IP pools that have no local pod and overlap another cluster's addresses."""
+    """Remove from each drafted pod CIDR the IP pools that have no local pod and overlap another cluster's addresses.
+
+    A run then reports such a pool.
+    """
     pods = {survey.context: pod_addresses(survey) for survey in surveys}
     for survey, other in permutations(surveys, 2):
         if PODS not in survey.region:
@@ -108,7 +111,10 @@ def omit_remote_pools(surveys: Sequence[Survey]) -> None:
 
 
 def estimate_cidrs(surveys: Sequence[Survey]) -> None:
-    """Estimate each unknown node, pod and service CIDR of the surveys, generously, from the addresses in use."""
+    """Estimate each unknown node, pod and service CIDR of the surveys, generously, from the addresses in use.
+
+    The estimates are wide because the next pod or node may get any address of a subnet.
+    """
     for key, basis in _BASIS.items():
         for survey in surveys:
             if key in survey.region or not (used := survey.used.get(key)):
@@ -124,7 +130,10 @@ def estimate_cidrs(surveys: Sequence[Survey]) -> None:
 
 
 def compare_addresses(surveys: Sequence[Survey]) -> None:
-    """Add a problem to each survey whose node IPs, or VPC-allocated pod CIDRs, conflict with another cluster's."""
+    """Add a problem to each survey whose node IPs, or VPC-allocated pod CIDRs, conflict with another cluster's.
+
+    Validation of the environment file cannot find these conflicts, because clusters may share subnets.
+    """
     for survey, other in permutations(surveys, 2):
         if _allocates_per_pod(survey) and PODS not in _shared_subnets(survey, other):
             survey.problems += (
@@ -181,7 +190,7 @@ def _share_node_subnet(survey: Survey, other: Survey) -> bool:
 def _interleaved(own: Sequence[IPv4Network], others: Sequence[IPv4Network]) -> bool:
     """Return whether another cluster's address lies between two of `own`, as when VPCs have the same CIDR.
 
-    Estimates avoid each other, so they would hide that. It is eksctl's default.
+    Estimates avoid each other, so they would hide that. By default, eksctl gives all VPCs the same CIDR.
     """
     return any(
         low[-1] < other[0] < high[0]

@@ -94,7 +94,10 @@ def _read_calico(survey: Survey) -> bool:
 
 
 def _calico_backend(survey: Survey, agent: KubeObject) -> str:
-    """Return a calico-node pod's networking backend, "bird", "vxlan" or "none", from its variable or ConfigMap."""
+    """Return a calico-node pod's networking backend, "bird", "vxlan" or "none", from its variable or ConfigMap.
+
+    The operator sets the variable; the manifests refer to a ConfigMap.
+    """
     variables = {env["name"]: env for container in agent["spec"]["containers"] for env in container.get("env") or ()}
     variable = variables.get("CALICO_NETWORKING_BACKEND", {})
     if source := variable.get("valueFrom", {}).get("configMapKeyRef"):
@@ -139,7 +142,10 @@ def _record_tunnel_port(survey: Survey, port: str | int | None, source: str) -> 
 
 
 def _read_federation(survey: Survey) -> None:
-    """Store Calico's federation and WireGuard settings in the survey, if RemoteClusterConfigurations exist."""
+    """Store Calico's federation and WireGuard settings in the survey, if RemoteClusterConfigurations exist.
+
+    Without federation, WireGuard ends at the cluster's border.
+    """
     if not (remotes := _calico_objects(survey, "remoteclusterconfigurations")):
         return
     survey.remotes["RemoteClusterConfigurations"] = {remote["metadata"]["name"] for remote in remotes}

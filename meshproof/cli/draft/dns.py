@@ -87,7 +87,10 @@ def relate_dns(surveys: Sequence[Survey]) -> None:
 
 
 def _joined_domains(survey: Survey) -> list[str]:
-    """Return the cluster domains, other than cluster.local, in the --join addresses of a cluster's database."""
+    """Return the cluster domains, other than cluster.local, in the --join addresses of a cluster's database.
+
+    The join list has them even before any cluster forwards them.
+    """
     domains = re.findall(r"\.svc\.([a-z0-9.-]+)", start_flag(survey, "--join"))
     return sorted(set(map(normalize_dns_name, domains)) - {CLUSTER_DOMAIN})
 

@@ -91,7 +91,7 @@ class Draft:
 
     Attributes:
         problems: what the user must complete.
-        unsupported: why the design cannot be verified.
+        unsupported: why meshproof cannot verify the design of these clusters.
         notes: the missing steps of the set-up, and how the flows differ from the baseline.
     """
 
@@ -115,7 +115,7 @@ def draft_environment(
     `tier` and `login` are the values of the keys `tier` and `database.access`.
 
     Raises:
-        ProvisionError: the clusters have different CNIs, or `databases` (see `read_database`) does not select one.
+        ProvisionError: the clusters have different CNIs, or not exactly one database matches `databases`.
     """
     surveys = _survey_all([cast(Cluster, CachingCluster(cluster.region, cluster)) for cluster in clusters], databases)
     _require_one_cni(surveys)
@@ -184,7 +184,7 @@ def dns_label(text: str) -> str:
 
 
 def _survey_all(clusters: Sequence[Cluster], databases: Sequence[str]) -> list[Survey]:
-    """Read all clusters. If any has Cluster Mesh, read the seemingly native ones again, as Cilium without a tunnel."""
+    """Read all clusters, and the native ones again if any has Cluster Mesh: Cilium without a tunnel looks native."""
     surveys = [survey for _, survey in map_concurrently(partial(_survey, databases=databases), clusters)]
     kinds = [survey.cni.get("kind", MISSING).value for survey in surveys]
     if Cni.CILIUM_CLUSTERMESH.value not in kinds:
@@ -237,7 +237,10 @@ def _relate_ipv6(surveys: Sequence[Survey]) -> None:
 
 
 def _compare_localities(surveys: Sequence[Survey]) -> None:
-    """Add a problem to each survey whose database's --locality names the region of another cluster's nodes."""
+    """Add a problem to each survey whose database's --locality names the region of another cluster's nodes.
+
+    A run would not notice that two regions' localities are swapped.
+    """
     regions = {name for survey in surveys for name in survey.node_values(REGION_LABEL)}
     for survey in surveys:
         if (own := survey.node_values(REGION_LABEL)) and (locality := locality_region(survey)) in regions - own - {""}:
@@ -257,7 +260,10 @@ def _count_remotes(surveys: Sequence[Survey]) -> None:
 
 
 def _name_regions(surveys: Sequence[Survey]) -> dict[str, Survey]:
-    """Return the surveys by region name, from the first distinct source: --locality, node label, context, number."""
+    """Return the surveys by region name, from the first distinct source: --locality, node label, context, number.
+
+    Localities come first because DB-FORM-003 compares them with the region names.
+    """
     sources = (
         [observed(locality_region(survey), "the database's --locality") for survey in surveys],
         [observed(min(survey.node_values(REGION_LABEL), default=""), REGION_LABEL) for survey in surveys],

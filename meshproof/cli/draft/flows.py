@@ -25,10 +25,10 @@ class PolicyDraft:
     """The `policy` section of a drafted environment file: roles, and the flows allowed between them.
 
     Attributes:
-        options: its other keys.
+        options: the section's keys other than `roles` and `allow`.
         enabled: a policy in some cluster selects a database pod.
-        is_baseline: False if it is the user's own design, from which nothing is left out.
-        notes: a sentence for each change of `fit_flows`.
+        is_baseline: False if the section is the user's own design, from which nothing is left out.
+        notes: a sentence for each change that was made to fit the flows to the clusters' network policies.
     """
 
     roles: Entries
@@ -86,7 +86,7 @@ def _narrow(fitted: PolicyDraft, required: RequiredConnections, flow: AllowedFlo
 
 
 def _partly_closed(required: RequiredConnections, role: str, targets: tuple[str, ...], port: int) -> Iterator[str]:
-    """Yield a note if network policy denies a role a database port from only some regions."""
+    """Yield a note if policy denies a role a database port from only some regions: `policy.allow` cannot state that."""
     pairs = product(_regions(required), targets)
     if denied := [f"{a} to {b}" for a, b in pairs if _is_closed(required, role, [a], b, port)]:
         yield (
@@ -96,7 +96,10 @@ def _partly_closed(required: RequiredConnections, role: str, targets: tuple[str,
 
 
 def _is_closed(required: RequiredConnections, role: str, sources: list[str], target: str, port: int) -> bool:
-    """Return whether network policy denies a role's pods in `sources` a database port. Never for members' RPC."""
+    """Return whether network policy denies a role's pods in the regions `sources` a database port in `target`.
+
+    RPC between database members always counts as open, so that a run tests it.
+    """
     if role == CLIENT:
         if any(required.lists_each_pod(source, target) for source in sources):
             return False
@@ -139,7 +142,10 @@ def _admitted_namespaces(required: RequiredConnections, region: str) -> list[str
 
 
 def _add_remote_cidrs(fitted: PolicyDraft, required: RequiredConnections) -> None:
-    """Add roles and flows to the draft for the remote pod CIDRs that network policy lets talk to the database."""
+    """Add roles and flows to the draft for the remote pod CIDRs that network policy lets talk to the database.
+
+    CIDRs are needed because, without a mesh, no label crosses clusters.
+    """
     count = len(fitted.allow)
     for region in _regions(required):
         role = f"pods-outside-{region}"

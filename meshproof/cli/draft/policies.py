@@ -36,7 +36,7 @@ class ClusterPolicies:
     """A cluster's network policies that are cluster-wide or in the database's namespace.
 
     Attributes:
-        matches: a snapshot with one policy, and a database pod that the policy selects.
+        matches: pairs of one policy, as a snapshot, and a database pod that the policy selects.
     """
 
     objects: tuple[KubeObject, ...]

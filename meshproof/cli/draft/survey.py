@@ -33,15 +33,15 @@ class Survey:
     """What `meshproof init` has read from one cluster, and the environment file entries drafted from that.
 
     Attributes:
-        cluster: a `CachingCluster`, so most `pods` have only some of their fields.
-        region: its item of `regions`; `cni`, `dns` and `database` are merged with those of the other clusters.
+        cluster: a caching API client, whose `region` is the context's name. Most `pods` have only some of their fields.
+        region: the cluster's item in the file's `regions`; `cni`, `dns` and `database` are merged across clusters.
         used: by the key of a CIDR in `region`, the addresses and blocks that the CIDR must contain.
         members: the database's pods.
         bgp: Calico's configuration, if it uses BGP; `disabled_pools` has the CIDRs of its disabled IPPools.
         remotes: by the kind of object that names them, one name for each remote cluster.
         problems: what could not be read or is not supported.
-        notes: the steps of the set-up that it lacks, and what the file assumes in their place.
-        aliases: the addresses that Cilium has for clusters, by their names.
+        notes: the steps of the set-up that the cluster lacks, and what the file assumes in their place.
+        aliases: by cluster name, the addresses in the hostAliases of Cilium's pods.
         in_cluster_mesh: another cluster runs Cilium Cluster Mesh.
     """
 

@@ -54,7 +54,10 @@ def _designs(survey: Survey) -> Iterator[str]:
 
 
 def _advertises_host_port(pod: KubeObject) -> bool:
-    """Return whether a database pod both has a host port and advertises its node's address or name."""
+    """Return whether a database pod both has a host port and advertises its node's address or name.
+
+    Neither alone proves that the database is reached through the node.
+    """
     container = database_container(pod["spec"], DatabasePlan())
     ports = container.get("ports") or ()
     if not any(port.get("hostPort") for port in ports):

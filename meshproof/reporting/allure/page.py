@@ -43,7 +43,10 @@ _INSTALL_NODE = f"install Node.js {MIN_NODE_VERSION} or later with npm, or pass 
 
 
 def build_allure(run: FinishedRun) -> Path:
-    """Build a run's Allure report as one HTML page in its folder, and return the path. Raises ReportError."""
+    """Build a run's Allure report as one HTML page in its folder, and return the path. Raises ReportError.
+
+    After an error, an earlier page is unchanged.
+    """
     target = run.folder / ALLURE_PAGE
     # A new directory every time: in a used one, Allure leaves the previous report on top.
     with write_errors(target), TemporaryDirectory(prefix="meshproof-allure-") as scratch:

@@ -82,7 +82,10 @@ def render_results(run: FinishedRun) -> dict[str, bytes]:
 
 
 def _arrange(results: Sequence[TestResult], compliance: Compliance) -> None:
-    """Shift the tests' times so that Allure keeps their order, and shows the run's true duration."""
+    """Shift the tests' times so that Allure keeps their order, and shows the run's true duration.
+
+    Allure numbers the tests by their start times, and takes their whole span as the run's duration.
+    """
     for position, result in enumerate(results):
         result.start += position
         result.stop += position
@@ -159,7 +162,10 @@ def _step(compliance: Compliance, row: RequirementEntry, check: CheckEntry) -> T
 
 
 def _interval(compliance: Compliance, seconds: float) -> dict[str, int]:
-    """Return the start and stop of an Allure test of `seconds`, in Unix milliseconds. All start with the run."""
+    """Return the start and stop of an Allure test of `seconds`, in Unix milliseconds. All start with the run.
+
+    The true start is unknown, because only durations are recorded.
+    """
     start = int(compliance.run.start.timestamp() * 1000)
     return {"start": start, "stop": start + round(seconds * 1000)}
 

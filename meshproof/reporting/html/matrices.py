@@ -57,7 +57,7 @@ def build_matrices(
 ) -> dict[str, Matrix]:
     """Return those of the matrices "pods", "underlay", "ipv6", "latency" and "mtu" that have a cell.
 
-    `decisions` has the same keys.
+    `decisions` has, under the same names, the requirement results that decide each matrix's colours.
     """
     matrices = {}
     if probes:
@@ -145,7 +145,10 @@ def _reachability(probes: list[Probe], healthy: set[int]) -> Observation:
 
 
 def _latency_matrix(performance: PathPerformance, decisions: Decisions) -> Matrix:
-    """Return the matrix of round-trip times between regions, in ms. A cell deviates only if it has a finding."""
+    """Return the matrix of round-trip times between regions, in ms. A cell deviates only if it has a finding.
+
+    A median alone does not show that a link is too slow.
+    """
     cells = {}
     for pair in performance.pairs:
         ends = pair.source_region, pair.target_region

@@ -39,7 +39,7 @@ class OutageRow:
     """The row of one outage in the HTML report: its RTO, RPO, rejoin time and timeline.
 
     Attributes:
-        rto: the worst among the regions that must remain available; None if there are none.
+        rto: the worst RTO among the regions that must remain available; None if there are none.
         timeline: a base64 SVG document; "" if it is missing or over the size limit.
     """
 

@@ -46,7 +46,7 @@ class AccessRow:
 
 
 def access_rows(intent: PolicyPlan, enforcement: Enforcement, compliance: Compliance) -> list[AccessRow]:
-    """Return the rows of the table of intended and observed access, with those that fail the gate first."""
+    """Return the rows of the table of intended and observed access for the probed flows, mismatches first."""
     groups: defaultdict[tuple[str, str], dict[bool, list[ObservedFlow]]] = defaultdict(lambda: {True: [], False: []})
     for allowed in (True, False):
         for flow in flows_by_intent(enforcement, intent)[allowed]:

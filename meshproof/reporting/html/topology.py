@@ -102,7 +102,10 @@ def _datastore_sessions(plan: Plan, federation: Federation) -> Iterable[tuple[Re
 def _session_cells(
     plan: Plan, sessions: Iterable[tuple[RegionPair, bool]], decisions: Decisions
 ) -> dict[RegionPair, Cell]:
-    """Return a cell "UP/TOTAL" of the sessions for each ordered pair of regions. A finding on the pair marks it."""
+    """Return a cell "UP/TOTAL" of the sessions for each ordered pair of regions. A finding on the pair marks it.
+
+    The counts alone would hide rejected routes.
+    """
     states = grouped(sessions)
     cells = {}
     for a, b in combinations((region.name for region in plan.regions), 2):

@@ -40,7 +40,7 @@ class OutageCache:
     Args:
         folder: the run's facts directory.
         selected: the experiments that the run needs, in execution order.
-        open_runner: provides the function that runs them.
+        open_runner: returns a context manager that provides the function which runs an experiment.
     """
 
     def __init__(self, folder: Path, selected: Sequence[Experiment], open_runner: RunnerFactory) -> None:

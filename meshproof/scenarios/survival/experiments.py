@@ -62,7 +62,7 @@ class Experiment:
 
     Attributes:
         name: unique in the run, such as "pods-us-east-1".
-        region: the target, if `targets` is NAMED.
+        region: the region to disrupt, if `targets` is NAMED.
     """
 
     name: str
@@ -87,9 +87,9 @@ class OutageSelection:
     """The command-line options that choose a run's outages.
 
     Attributes:
-        everything: `--outages all`.
-        names: `--outage`.
-        region: `--region`. An empty value, as of an unset shell variable, is an error and does not select everything.
+        everything: whether `--outages all` was given, which selects every mode in every region.
+        names: the experiments named with `--outage`.
+        region: the value of `--region`. An empty one, as from an unset shell variable, is an error, not all regions.
     """
 
     everything: bool = False
@@ -124,7 +124,10 @@ class OutageSelection:
         return tuple(known[f"{experiment.mode.value}-{self.region}"] for experiment in default)
 
     def restrict(self, fleet: Fleet) -> Fleet:
-        """Return the fleet, limited to any outages that `--outage` or `--region` names. Raises ProvisionError."""
+        """Return the fleet, with its permissions limited to any outages that `--outage` or `--region` names.
+
+        Raises ProvisionError if an option matches no outage.
+        """
         if not self.is_narrow:
             return fleet
         everywhere = tuple(region.name for region in fleet.plan.regions)  # any of them may be the primary
@@ -238,11 +241,11 @@ def failed_outage(experiment: Experiment, plan: Plan, version: str, error: objec
 
 @dataclass(frozen=True)
 class FaultDurations:
-    """The time limits of one outage. Downtime counts from the first action, and the others from when it is in effect.
+    """The time limits of one outage. Downtime counts from the start of the injection, the rest from its effect.
 
     Attributes:
-        hold: the minimum duration, unless the RTO budget is exceeded earlier.
-        timeout: the longest wait for service. A statement without a quorum needs its own timeout to fail.
+        hold: the minimum duration of the fault, unless the RTO budget is exceeded earlier.
+        timeout: the longest wait for SQL service. A statement without a quorum needs its own timeout to fail.
         staged: the longest wait for service after the first of two regions is restored; zero in other outages.
     """
 
@@ -277,7 +280,10 @@ class FaultDurations:
 
     @property
     def ttl(self) -> timedelta:
-        """The time after which the fault is rolled back automatically, in case the runner has died."""
+        """The time after which the fault is rolled back automatically, in case the runner has died.
+
+        The rollback must not happen while the runner is alive, so this includes the time for the injection.
+        """
         return INJECTION + self.timeout + self.longest
 
 

@@ -38,7 +38,7 @@ class HistoryRecorder:
     def invoke(
         self, client: int, region: str, op_type: OperationType, key: str, value: Callable[[int], tuple[int, ...]]
     ) -> Operation:
-        """Record and return an operation that is about to be sent. `value` makes its arguments from its number."""
+        """Record and return an operation about to be sent. `value` makes its arguments from its unique number."""
         with self._lock:
             self._number += 1
             number, now = self._number, time.monotonic()
@@ -109,7 +109,10 @@ class HistoryRecorder:
             return [operation for operation in self._last_acks.values() if operation.region in regions]
 
     def min_acknowledged(self, regions: Collection[str], since: float) -> int:
-        """Return the fewest successful reads, or writes, that any of `regions` has invoked since `since`."""
+        """Return the fewest successful reads, or writes, that any of `regions` has invoked since `since`.
+
+        Canary queries do not count.
+        """
         counts = Counter(
             (op.region, op.op_type in READS)
             for op in self.completed_since(since)

@@ -63,7 +63,10 @@ WATCH_TIMEOUT = timedelta(minutes=20)
 
 @dataclass(frozen=True)
 class MonitorSamples:
-    """The network and database samples of one outage. The monitor appends to the lists while it runs."""
+    """The network and database samples of one outage. The monitor appends to the lists while it runs.
+
+    Gaps and remarks are added when the monitor stops.
+    """
 
     paths: list[PathSample] = field(default_factory=list)
     routes: list[RouteSample] = field(default_factory=list)
@@ -259,11 +262,11 @@ class WatchParser:
     """Parses the output of the agent's `watch` operation into samples on the runner's clock.
 
     Args:
-        region: the agent's region.
+        region: the region of the probe pod in which the agent runs.
         targets: the regions of the TCP targets, in request order.
         names: the regions of the DNS names, in request order.
-        stopped: set to stop the agent.
-        samples: receives the results.
+        stopped: the event that the caller sets to stop the agent.
+        samples: the object to which the parsed samples are appended.
     """
 
     def __init__(

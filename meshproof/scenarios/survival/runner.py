@@ -92,10 +92,10 @@ class ExperimentTiming:
     Attributes:
         steady: the length of the baseline.
         steady_hitless: the length of the baseline for faults that must cause no stall.
-        min_fault: the duration of such a fault.
+        min_fault: the minimum duration of a fault that must cause no stall.
         quiet: the time without an acknowledged write after which writes count as stopped.
         min_acks: the successful reads, and writes, required per region and phase.
-        min_recovered_acks: the same, after full replication is restored.
+        min_recovered_acks: the successful reads, and writes, required per region after full replication is restored.
     """
 
     steady: timedelta = timedelta(seconds=1)
@@ -120,7 +120,7 @@ class ExperimentContext:
         accepted: the databases whose loss of quorum the user has accepted.
         stop: called with the reason if an outage does harm. `outages` must refuse all faults from then on.
         progress: called with the name of the experiment and a description of its state, whenever that changes.
-        before_injection: called with its name when the fault is imminent. The runner watches the database from then on.
+        before_injection: called with the experiment's name before the fault; the runner then monitors the database.
     """
 
     plan: Plan
@@ -299,7 +299,7 @@ class _ExperimentRun:
         )
 
     def _try_restarts(self) -> tuple[str, ...]:
-        """Restart one database pod per target region as a trial. Return the targets; () if no trial applies."""
+        """Restart one database pod per target region as a trial. Return the targets, now fixed; () without a trial."""
         context, mode = self._context, self._experiment.mode
         if not trial_regions(context.plan, mode, self._regions):
             return ()
@@ -348,7 +348,10 @@ class _ExperimentRun:
         )
 
     def _require_safe(self, history: HistoryRecorder, targets: Sequence[str]) -> None:
-        """Verify that the database can survive the loss of `targets`, and record the start of the injection."""
+        """Verify that the database can survive the loss of `targets`, and record the start of the injection.
+
+        This may be called repeatedly; the injection starts after the last call.
+        """
         self._first_action = None
         self._require_survival(targets, partial(self._unserved_client, history))
         if self._events[-1].milestone is Milestone.INJECTING:
@@ -357,7 +360,10 @@ class _ExperimentRun:
         self._first_action = self._mark(Milestone.INJECTING)
 
     def _unserved_client(self, history: HistoryRecorder) -> str:
-        """Describe a table or canary that has not answered a region's clients recently; "" if there is none."""
+        """Describe a table or canary that has not answered a region's clients recently; "" if there is none.
+
+        The database's own status may not show such a failure.
+        """
         now = time.monotonic()
         for last in history.last_acks(self._regions):
             if (seconds := now - last.completed) > NEGLIGIBLE_S:
@@ -365,7 +371,10 @@ class _ExperimentRun:
         return ""
 
     def _pods_after(self) -> tuple[DatabasePod, ...]:
-        """Return the database pods after the outage. If they cannot be listed, record a gap and return ()."""
+        """Return the database pods after the outage. If they cannot be listed, record a gap and return ().
+
+        An API server that has not returned must not cause the loss of the whole outage record.
+        """
         try:
             return self._context.monitor.pods()
         except ProbeError as error:
@@ -458,7 +467,10 @@ class _ExperimentRun:
 
     @contextmanager
     def _watchdog(self, degradation: Callable[[], str]) -> Iterator[None]:
-        """While the block runs, poll `degradation` in a thread, and roll back the fault if it reports a symptom."""
+        """While the block runs, poll `degradation` in a thread, and roll back the fault if it reports a symptom.
+
+        This limits the database's downtime while the block still waits for the fault to take effect.
+        """
         finished = threading.Event()
 
         def watch() -> None:
@@ -505,7 +517,10 @@ class _ExperimentRun:
         return last.milestone is Milestone.EFFECTIVE and elapsed > failover
 
     def _end_if_survivor_is_lost(self, samples: MonitorSamples) -> bool:
-        """Abort the outage if a database pod that should survive is lost, and return whether it is aborted."""
+        """Abort the outage if a database pod that should survive is lost, and return whether it is aborted.
+
+        After such a loss, the outage would show nothing about the loss of one region.
+        """
         if not self._aborted and (loss := self._lost_survivor(samples)):
             self._aborted = True
             if loss.state is not SurvivorState.RESTARTED:  # that is a violation, which a gap would hide
@@ -539,8 +554,8 @@ class _ExperimentRun:
     def _open_minority_sessions(self, regions: Sequence[str], stack: ExitStack) -> list[_MinoritySession]:
         """Open SQL sessions in regions about to lose quorum; return (region, delay, request, session) for each.
 
-        Such a node accepts no login, and the workload's sessions end with the first statement that blocks. The reads
-        come after the majority has written, so that a stale one shows in the history.
+        A node without quorum accepts no login, and the workload's sessions end with the first statement that blocks.
+        The reads come after the majority has written, so that a stale one shows in the history.
         """
         step = self._durations.hold / _HOLD_STEPS
         append: Request = (OperationType.APPEND, self._keys.ledger, lambda number: (number,))
@@ -688,7 +703,7 @@ class _ExperimentRun:
     def _observe_recovered(
         self, history: HistoryRecorder, samples: MonitorSamples, healed: float, recovered: float
     ) -> None:
-        """Wait until all clients have stable service and all database nodes are back, or the budgets expire."""
+        """Wait until all clients have stable service and all nodes are back, or the RTO and rejoin budgets expire."""
         timing = self._context.timing
         stable = min(STABLE_S, self._durations.hold.total_seconds())
 
@@ -718,7 +733,10 @@ class _ExperimentRun:
     def _read_from(
         self, region: str, history: HistoryRecorder, queries: Sequence[tuple[OperationType, str]]
     ) -> list[Operation]:
-        """Run `queries` from a region until all succeed or time is up. If it cannot connect, record a gap."""
+        """Run `queries` from a region until all succeed or time is up. If it cannot connect, record a gap.
+
+        The reads are retried because the region's probe pod may restart later than its database pods.
+        """
         database, requests = self._context.database, [(*query, no_arguments) for query in queries]
 
         def attempt() -> list[Operation] | str:

@@ -27,7 +27,7 @@ Request: TypeAlias = tuple[OperationType, str, Callable[[int], tuple[int, ...]]]
 
 @dataclass(frozen=True)
 class WorkloadKeys:
-    """The database keys that one experiment reads and writes. No other experiment writes to them."""
+    """The database keys of one experiment. No other uses them, so its history contains every write to them."""
 
     ledger: str
     registers: tuple[str, ...]
@@ -56,7 +56,7 @@ class WorkloadRate:
 
     Attributes:
         interval: the minimum time between two invocations by one client.
-        canary_interval: the same for a canary.
+        canary_interval: the minimum time between two runs of a canary query.
         retry: the delay after a failed connection attempt.
     """
 
@@ -191,7 +191,7 @@ class _Task:
 
 
 class _Client:
-    """An SQL client that runs one operation at a time. After an unknown result it reconnects under a new number.
+    """A sequential SQL client. As in Jepsen, it reconnects under a new client number after an unknown result.
 
     Attributes:
         connect_failed: whether the last operation failed to connect.

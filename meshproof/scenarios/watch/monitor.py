@@ -62,7 +62,7 @@ class SupervisedMonitor:
         return self._samples
 
     def stop(self) -> None:
-        """Stop monitoring, and wait for the threads that replace probe pods to end. Idempotent."""
+        """Stop monitoring, and wait until no replacement probe pod can be created any more. Idempotent."""
         self._stopped.set()
         for thread in self._threads:
             thread.join()
@@ -84,7 +84,7 @@ class SupervisedMonitor:
         previous.stop(timeout=0)
 
     def _supervise(self, region: str) -> None:
-        """Replace a region's lost probe pods until stopped. Separate API clients keep it independent of others."""
+        """Replace a region's lost probe pods until stopped, with its own API clients so no down region delays it."""
         fleet = replace(self._clusters.fleet, clusters=(self._clusters.fleet.cluster(region),))
         own = replace(self._probe_set, pods=tuple(pod for pod in self._probe_set.pods if pod.region == region))
         checked = deployed = time.monotonic()
@@ -107,7 +107,10 @@ class SupervisedMonitor:
                     deployed = time.monotonic()
 
     def _use(self, region: str, own: ProbeSet, since: float) -> None:
-        """Switch a region's monitoring and tunnels to the probe pods `own`; keep the old ones if it has none."""
+        """Switch a region's monitoring and tunnels to the probe pods `own`; keep the old ones if it has none.
+
+        A region without probe pods may be down, so its last pods must remain the targets.
+        """
         if not own.on_pods():
             return
         with self._lock:

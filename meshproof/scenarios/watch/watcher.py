@@ -46,8 +46,9 @@ class WatchResult:
     """The result of `meshproof watch`: totals, and records of the expected region loss, then of the worst downtimes.
 
     Attributes:
+        records: at least one record.
         unhealthy: why the database was not healthy at the end, or "". The record of an expected loss covers its rejoin.
-        overdue: the watch waited the whole rejoin budget for that.
+        overdue: whether the whole rejoin budget passed before the database was healthy again.
     """
 
     totals: Totals
@@ -60,11 +61,11 @@ class Watcher:
     """One run of `meshproof watch`. Call `start`, `observe`, `settle` and `finish` in turn, and always `stop`.
 
     Args:
-        fleet: the environment.
-        monitor: not started yet.
-        workload: not started yet; None without a database.
+        fleet: the clusters to observe, and their plan.
+        monitor: the source of the network and pod samples, not started yet.
+        workload: the SQL clients, not started yet; None without a database.
         expected_loss: the region that is going to be lost, if any.
-        show: receives the state by region, every `TICK_S`.
+        show: called every `TICK_S` seconds with the current state of each region.
     """
 
     def __init__(

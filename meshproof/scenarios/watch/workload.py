@@ -53,11 +53,11 @@ class _History(HistoryRecorder):
 
 
 class RotatingWorkload:
-    """SQL clients that change keys periodically, and a checker of their histories. `folder` keeps anomalous ones.
+    """SQL clients in each region that rotate keys, and a checker of their histories. Only anomalous ones stay on disk.
 
     Attributes:
-        completed: the operations, as they complete. The caller removes them.
-        checked: the result so far.
+        completed: the SQL operations, appended as they complete. The caller removes them.
+        checked: the combined result of the histories that have been checked so far.
     """
 
     def __init__(self, plan: Plan, database: DatabaseAdapter, folder: Path) -> None:
@@ -87,7 +87,10 @@ class RotatingWorkload:
         self.clients.stop()
 
     def finish(self) -> tuple[Operation, ...]:
-        """After `stop`, check the remaining histories for lost writes, and return the newest one's final reads."""
+        """After `stop`, check the remaining histories for lost writes, and return the newest one's final reads.
+
+        The ledgers of the histories that were checked earlier are read again too.
+        """
         earlier = list(self._ledgers)
         readable = self._regions
         finals: list[Operation] = []
@@ -154,7 +157,7 @@ class RotatingWorkload:
         )
 
     def _reread(self, ledgers: list[str], region: str) -> None:
-        """Reread `ledgers` from a region and report lost writes. Remove each one that was read from the list."""
+        """Report writes to `ledgers` that were lost after their history was checked. Remove each one that is read."""
         if not ledgers:
             return
         with (

@@ -25,7 +25,8 @@ def await_healthy_ranges(
 ) -> Database:
     """Return `facts` once its range and heartbeat metrics look healthy, or as they are after `METRICS_TIMEOUT`.
 
-    `read` fetches the metrics and their gaps again. On a busy cluster, one reading may catch a split or an election.
+    `read` fetches the metrics and their gaps again. On a busy cluster, one reading may catch a split, an election or
+    a slow request.
     """
     other_gaps = [gap for gap in facts.gaps if "counts" not in gap.parts]
 

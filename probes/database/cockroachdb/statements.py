@@ -80,7 +80,8 @@ DEFAULT_MAXIMUM_OFFSET_S = 0.5
 class ClusterStatus:
     """The inter-node connections and clock offsets (in seconds) that CockroachDB's `kv_node_status` reports.
 
-    By node ID, `offsets` has the mean clock offset, and `broken_links` the number of unhealthy RPC connections.
+    By node ID, `offsets` has the mean clock offset, and `broken_links` the number of unhealthy RPC connections, as
+    each node last persisted it.
     """
 
     links: tuple[NodeLink, ...]
@@ -132,7 +133,10 @@ def set_timeout(timeout: timedelta) -> str:
 
 
 def create_tables(*, indexed: bool) -> tuple[str, str]:
-    """Return the CREATE TABLE statements of the ledger and the register. With `indexed`, the ledger has an index."""
+    """Return the CREATE TABLE statements of the ledger and the register. With `indexed`, the ledger has an index.
+
+    The index is created with its table: from v26 a new table is `schema_locked`, which can prevent CREATE INDEX.
+    """
     ledger, register = TABLES
     return f"{ledger.removesuffix(')')}, INDEX (name, entry))" if indexed else ledger, register
 
@@ -145,7 +149,7 @@ def split_at_start(table: str) -> str:
 
 
 def read_regions(query: QueryFunction, nodes: Sequence[DatabaseNode]) -> tuple[str, ...]:
-    """Return the database's region names, sorted: from SHOW REGIONS or, if that fails, from the regions of `nodes`."""
+    """Return the sorted region names from SHOW REGIONS, which may need the admin role, or else from `nodes`."""
     try:
         with parsing(CLUSTER_REGIONS):
             return tuple(sorted(_column(row, "region", str) for row in query(CLUSTER_REGIONS)))

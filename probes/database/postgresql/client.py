@@ -58,7 +58,7 @@ class PatroniClient:
 
     Attributes:
         timeout_factor: multiplies the default timeouts, which are short so that clients fail over quickly.
-        has_api: whether the file opens the REST API of every member to clients. Otherwise SQL replaces it.
+        has_api: whether the environment file opens the REST API of every member to clients. Otherwise SQL replaces it.
     """
 
     timeout_factor = 1
@@ -85,7 +85,10 @@ class PatroniClient:
     # --- sessions -----------------------------------------------------------------------------------------------
 
     def connect(self, region: str, *, within: timedelta, local: bool = False) -> SqlSession:
-        """Open a session from a region to the primary or, with `local`, to any member in that region."""
+        """Open a session from a region to the primary, initially preferring the region's own members as hosts.
+
+        With `local`, connect to any member in that region instead.
+        """
         members = self.members.of(region) if local else self._host_orders[region].members()
         return self.session(region, members, self.database, within=within, write=not local)
 

@@ -119,7 +119,10 @@ def read_placement(database: PatroniClient) -> DatabaseFacts:
 
 
 def read_health(database: PatroniClient) -> DatabaseFacts:
-    """Collect the Patroni members, their replication connections and their readiness. Raises DatabaseError."""
+    """Collect the Patroni members, their replication connections and their readiness. Raises DatabaseError.
+
+    Each member is asked for its own state, because the DCS may be stale.
+    """
     gaps: list[Gap] = []
     nodes, names = _nodes(database, {}, gaps)
     if gaps:
@@ -133,7 +136,7 @@ def read_health(database: PatroniClient) -> DatabaseFacts:
 
 
 def _readiness(member: PlannedMember, reply: HttpsResponse, settings: patroni.PatroniConfig) -> HealthResponse:
-    """Return a health response (200 or 503) from a reply to /patroni. /readiness would fail on a lagging standby."""
+    """Return a health response from a reply to /patroni, since /readiness also fails on a busy standby that lags."""
     response = partial(HealthResponse, member.region, member.pod, patroni.MEMBER)
     try:
         status = patroni.parse_member_status(reply)

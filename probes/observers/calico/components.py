@@ -63,7 +63,10 @@ def _configured_datapaths(pools: Mapping[str, list[AddressPool]], cluster: Clust
 
 
 def with_vxlan_settings(datapath: Datapath, specs: Mapping[str, KubeObject], pod: KubeObject) -> Datapath:
-    """Return `datapath` with the VXLAN port and VNI from calico-node's environment, FelixConfigurations or defaults."""
+    """Return `datapath` with the VXLAN port and VNI from calico-node's environment, FelixConfigurations or defaults.
+
+    The first of these takes precedence. `specs` has the FelixConfigurations' specs by name.
+    """
     spec = {**specs.get("default", {}), **specs.get(f"node.{datapath.node}", {})}
     environment = felix_environment([pod])
 

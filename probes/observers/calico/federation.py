@@ -119,7 +119,7 @@ class _ClusterState:
         nodes: InternalIP by node name.
         block_nodes: the affine node of each IPAM block.
         readable: whether the federation ServiceAccount has the read permissions that it needs.
-        writable: that account's write permissions, such as "delete ippools".
+        writable: the federation ServiceAccount's write permissions, such as "delete ippools".
     """
 
     names: tuple[str, ...]
@@ -271,7 +271,10 @@ def resolve_cluster_name(name: str, plan: Plan) -> str:
 def _infer_config(
     region: str, remote: str, name: str, view: _ClusterState, views: Mapping[str, _ClusterState]
 ) -> Iterator[RemoteClusterConfig]:
-    """Yield the inferred endpoint and credentials of a RemoteClusterConfiguration; nothing if they are unknown."""
+    """Yield the inferred endpoint and credentials of a RemoteClusterConfiguration; nothing if they are unknown.
+
+    They are unknown if the remote cluster is in the plan, but its control plane nodes are not known.
+    """
     addresses = views[remote].api_addresses if remote in views else ()
     state = (view.connections or {}).get(name)
     if addresses or remote == name:

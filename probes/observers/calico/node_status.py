@@ -137,7 +137,10 @@ def _select(clusters: Clusters, cluster: Cluster) -> _Selection:
 
 
 def _suspects(clusters: Clusters, agents: Collection[AgentPod]) -> list[AgentPod]:
-    """Return the calico-node pods on the nodes with the most failed cross-region probes, `MAX_SUSPECTS` per region."""
+    """Return the calico-node pods on the nodes with the most failed cross-region probes, `MAX_SUSPECTS` per region.
+
+    A failed probe counts for both of its nodes, because either one can lack its route.
+    """
     matrix = clusters.reachability() if agents else None
     if matrix is None:
         return []
@@ -153,7 +156,10 @@ def _suspects(clusters: Clusters, agents: Collection[AgentPod]) -> list[AgentPod
 
 @dataclass(frozen=True)
 class _StatusReader:
-    """A reader of nodes' BGP state through temporary CalicoNodeStatus objects. It gives up if no node ever answers."""
+    """A reader of nodes' BGP state through temporary CalicoNodeStatus objects. It gives up if no node ever answers.
+
+    `api_versions` has that kind's API version by region.
+    """
 
     api_versions: dict[str, str]
     _answered: threading.Event = field(default_factory=threading.Event)

@@ -61,7 +61,7 @@ def read_addressing(cluster: Cluster) -> Addressing:
 
 
 def ipam_mode(config: dict[str, str]) -> str:
-    """Return the IPAM mode in cilium-config. If it names none, infer "cluster-pool" or "kubernetes" from its keys."""
+    """Return the IPAM mode in cilium-config. Old releases name none: infer "cluster-pool" or "kubernetes" then."""
     return config.get("ipam") or (CLUSTER_POOL if POOL_KEY in config or not config else "kubernetes")
 
 
@@ -89,7 +89,10 @@ def read_pools(region: str, config: dict[str, str], blocks: Iterable[IpamBlock] 
 
 
 def encapsulation_of(config: dict[str, str]) -> str:
-    """Return the encapsulation that cilium-config selects: "vxlan", "geneve" or, with native routing, "none"."""
+    """Return the encapsulation that cilium-config selects: "vxlan", "geneve" or, with native routing, "none".
+
+    Cilium 1.14 split the setting `tunnel` into `routing-mode` and `tunnel-protocol`.
+    """
     if config.get("tunnel"):
         return "none" if config["tunnel"] == "disabled" else config["tunnel"]
     return "none" if config.get("routing-mode", "tunnel") == "native" else config.get("tunnel-protocol") or "vxlan"

@@ -81,7 +81,10 @@ def read_agent(agent: AgentPod, status: AgentStatus) -> Component:
 
 
 def read_agent_pod(agent: AgentPod) -> Component:
-    """Return a Cilium agent's health and version from its Pod object. It counts as healthy if the pod is Ready."""
+    """Return a Cilium agent's health and version from its Pod object. It counts as healthy if the pod is Ready.
+
+    Ready means healthy, because the readiness probe asks the agent for the state that `cilium-dbg status` prints.
+    """
     ready = is_ready(agent.pod)
     return Component(
         region=agent.region,
@@ -99,7 +102,7 @@ def _image_version(agent: AgentPod) -> str:
 
 
 def configured_datapath(agent: AgentPod, config: dict[str, str]) -> Datapath:
-    """Return a node's routing mode, encapsulation and encryption as set in cilium-config, not as its agent runs."""
+    """Return a node's datapath as set in cilium-config. Its agent may differ, as it reads that only at startup."""
     encapsulation = encapsulation_of(config)
     encryption = next((kind for kind in ("wireguard", "ipsec") if config.get(f"enable-{kind}") == "true"), "none")
     if encapsulation == "none":

@@ -305,7 +305,10 @@ def known_node(region: str, node: str, listed: ListedNode) -> KnownNode:
 def count_identities(
     plan: Plan, region: str, node: str, identities: Iterable[ListedIdentity], bits: int
 ) -> Iterable[IdentityCount]:
-    """Count an agent's global identities by owning cluster, and those outside that cluster's numeric range."""
+    """Count an agent's global identities by owning cluster, and those outside that cluster's numeric range.
+
+    Reserved and node-local identities are not counted. `bits` is the number of an identity's bits below the cluster id.
+    """
     ids = {mesh_name(planned): int(planned.cluster_id) for planned in plan.regions if planned.cluster_id}
     owners = [(entry.cluster, entry.number >> bits) for entry in identities if entry.cluster is not None]
     out_of_range = Counter(cluster for cluster, number in owners if cluster in ids and number != ids[cluster])
@@ -336,7 +339,7 @@ def missing_identities(
 
 
 def _compare(plan: Plan, listings: Listings, is_needed: IsNeeded) -> Missing:
-    """Return, by agent and owning cluster, the identities that the agent lacks but half of the owner's agents list."""
+    """Return, by agent and cluster, the identities that it lacks but at least half of that cluster's agents list."""
     missing: Missing = {}
     for region in plan.regions:
         cluster = mesh_name(region)

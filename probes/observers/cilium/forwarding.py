@@ -76,7 +76,10 @@ def tunnelled_prefixes(cluster: Cluster, observer: ProbePod, plan: Plan) -> set[
 
 
 def map_commands(plan: Plan) -> dict[str, Table]:
-    """Return the Cilium CLI commands, by name, that list the nodes, the tunnel map and a sample of the ipcache."""
+    """Return the Cilium CLI commands, by name, that list the nodes, the tunnel map and a sample of the ipcache.
+
+    The ipcache is sampled because its full output from all agents would grow as nodes times pods.
+    """
     smallest = 1 << 32 - max(region.block_size for region in plan.regions)
     # Sorted, because each agent lists the entries in an order of its own and would keep other ones.
     sample = f"LC_ALL=C sort | awk {shlex.quote(_SAMPLE_FILTER % smallest)}"
@@ -117,7 +120,7 @@ def known_lengths(nodes: Iterable[ListedNode]) -> dict[IPv4Address, int]:
 
 
 def planned_length(plan: Plan, address: IPv4Address) -> int:
-    """Return the planned `block_size` of the region whose pod CIDRs contain the address; 32 if there is none."""
+    """Return the planned `block_size` for a stale block without a node, by its address; 32 outside all pod CIDRs."""
     return next((region.block_size for region in plan.regions if covers(region.pod_cidrs, address)), 32)
 
 

@@ -67,7 +67,7 @@ class KvstoreConfig:
     """A remote cluster configuration and the data needed to connect with it.
 
     Attributes:
-        fact: the part that is recorded.
+        fact: the part of the configuration that is recorded in the facts.
         file: the path of the etcd configuration in the agent pod; empty if agents lack the credentials.
         ca_bundle: the trusted CA certificates (PEM); None if they cannot be read.
         content: the content of `file` if it must be created temporarily.
@@ -265,7 +265,7 @@ def troubleshoot(
     error is therefore reported only if it lasts for `BUSY_PERIOD`.
 
     Args:
-        clusters: cancelling them ends the repetitions.
+        clusters: the run's clients. Cancelling them ends the retries.
         run: runs a `troubleshoot` command that may take the given time, with the given option.
         remotes: the clusters that it must report on. Without a shell, nothing else marks the end of the output.
 

@@ -107,7 +107,10 @@ class _Clients:
     gaps: list[Gap] = field(default_factory=list)
 
     def run(self, pods: Sequence[ProbePod]) -> None:
-        """Connect from `pods` to the global Service until every cluster has served each, or the time budget ends."""
+        """Connect from `pods` to the global Service until every cluster has served each, or the time budget ends.
+
+        The convergence budget starts only once the nodes have programmed the Service.
+        """
         self.pending = list(pods)
         budgets = self.clusters.fleet.plan.budgets
         timeout, budget = budgets.extend(DATAPATH_TIMEOUT), budgets.convergence
@@ -178,7 +181,10 @@ def _served_certificates(
 
 
 def _read_dates(handshake: Handshake) -> CertificateCheck | None:
-    """Return the unverified details of a handshake's certificate, such as its validity; None if missing or invalid."""
+    """Return the unverified details of a handshake's certificate, such as its validity; None if missing or invalid.
+
+    The certificate cannot be verified, because the trusted CAs are in a Secret.
+    """
     if chain := presented_chain(handshake):
         with ignore_errors("reading a kvstore's certificate", ValueError):
             return replace(verify_certificate(chain[0], DOMAIN, []), verified=None, problem="")
@@ -203,7 +209,7 @@ def _kvstore_hosts(cluster: Cluster) -> dict[str, tuple[IPv4Address, ...]]:
 
 
 def _cluster_ip_endpoints(cluster: Cluster, name: str) -> list[DatastoreEndpoint]:
-    """Return the ClusterIP and port of the cluster's own clustermesh-apiserver Service; [] if it has none."""
+    """Return the ClusterIP and port of the cluster's clustermesh-apiserver Service, even a LoadBalancer; or []."""
     spec = _service_spec(cluster)
     address = parse_ipv4(spec.get("clusterIP"))
     return [DatastoreEndpoint(name, address, int(spec["ports"][0]["port"]))] if address else []
@@ -216,7 +222,10 @@ def _cilium_pods(cluster: Cluster, selector: str) -> list[KubeObject]:
 
 
 def _node_ports(clusters: Clusters) -> dict[str, int]:
-    """Return the NodePort of clustermesh-apiserver by cluster name, for Services of type NodePort only."""
+    """Return the NodePort of clustermesh-apiserver by cluster name, for Services of type NodePort only.
+
+    A load balancer is left out, because the probe pods' network policy need not allow traffic to it.
+    """
     specs = clusters.observe_regions(_service_spec, [], "the kvstore's port")
     return {
         mesh_name(clusters.fleet.plan.region(region)): int(spec["ports"][0]["nodePort"])

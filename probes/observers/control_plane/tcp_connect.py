@@ -37,7 +37,10 @@ class DatastoreEndpoint:
 def select_endpoints(
     nodes: Sequence[NodeKey], endpoints: Mapping[str, Sequence[DatastoreEndpoint]], sample: NodeSample | None
 ) -> dict[NodeKey, list[DatastoreEndpoint]]:
-    """Return, by node, the remote datastore endpoints to probe: all listed for its region, or those in `sample`."""
+    """Return, by node, the remote datastore endpoints to probe: all listed for its region, or those in `sample`.
+
+    Sampling matters because a datastore behind a NodePort can have one endpoint per remote node.
+    """
     chosen: dict[NodeKey, list[DatastoreEndpoint]] = {node: [] for node in nodes}
     for region, listed in endpoints.items():
         targets = {(endpoint.remote, f"{endpoint.address}:{endpoint.port}"): endpoint for endpoint in listed}
@@ -49,7 +52,7 @@ def select_endpoints(
 def probe_datastores(
     clusters: Clusters, probe_set: ProbeSet, endpoints: Mapping[str, Sequence[DatastoreEndpoint]]
 ) -> tuple[tuple[DatastoreProbe, ...], tuple[Gap, ...]]:
-    """Open TCP connections from every node to the remote datastores that `endpoints` lists for its region."""
+    """Connect over TCP from every node to the remote datastore `endpoints` of its region, or to a sample of them."""
     hosts = [pod for pod in probe_set.on_hosts() if endpoints.get(pod.region)]
     nodes = [(pod.region, pod.node) for pod in hosts]
     chosen = select_endpoints(nodes, endpoints, choose_sample(nodes, clusters.fleet.full_mesh_limit, clusters.run_id))

@@ -19,7 +19,10 @@ def observe_workload(cluster: Cluster, namespace: str, plural: str, name: str) -
 
 
 def read_workload(region: str, plural: str, workload: KubeObject) -> Component:
-    """Return the desired and ready replicas and the version (image tag) of a DaemonSet or Deployment object."""
+    """Return the desired and ready replicas and the version (image tag) of a DaemonSet or Deployment object.
+
+    The version is that of the container or image named like the workload, or else of the first container.
+    """
     name, spec, status = workload["metadata"]["name"], workload["spec"], workload.get("status") or {}
     if plural == "daemonsets":
         desired, ready = status.get("desiredNumberScheduled", 0), status.get("numberReady", 0)

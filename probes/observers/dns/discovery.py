@@ -37,7 +37,7 @@ class MissingConfigMapError(ProbeError):
     """A ConfigMap that a pod requires does not exist.
 
     Attributes:
-        name: NAMESPACE/NAME.
+        name: the ConfigMap, as NAMESPACE/NAME.
     """
 
     def __init__(self, name: str) -> None:
@@ -70,13 +70,13 @@ class ClusterDns:
 
     @property
     def endpoint(self) -> IPv4Address | None:
-        """The IP of a Ready DNS pod, for use with `endpoint_name`; None if there is none, or the server is kube-dns."""
+        """The IP of a Ready DNS pod, for `endpoint_name`, or None. kube-dns has none: it names endpoints by a hash."""
         return next(
             filter(None, (ipv4_of(pod) for pod in self.pods if is_ready(pod) and not kube_dns_domain(pod))), None
         )
 
     def endpoint_name(self, address: IPv4Address, domain: str) -> str:
-        """Return the DNS name of the DNS Service's endpoint at `address`: A-B-C-D.SERVICE.NAMESPACE.svc.DOMAIN."""
+        """Return the name of the DNS Service's endpoint at `address`. The name exists in this cluster only."""
         return f"{str(address).replace('.', '-')}.{self.service}.{self.namespace}.svc.{domain}"
 
 

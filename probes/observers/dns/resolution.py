@@ -222,7 +222,7 @@ def observe_dns(clusters: Clusters, probe_set: ProbeSet) -> Dns:
 
 
 def _regions_without_servers(plan: Plan, by_region: Mapping[str, DnsObjects]) -> set[str]:
-    """Return the regions whose DNS Service has no Ready pod, except those that use Cloud DNS."""
+    """Return the regions, except Cloud DNS ones, with no Ready DNS pod. Their queries are sent once, not sampled."""
     down = (region for region, objects in by_region.items() if objects.has_no_endpoints)
     return {region for region in down if not plan.region(region).uses_cloud_dns}
 
@@ -359,6 +359,8 @@ def _read_configurations(
     cluster: Cluster, plan: Plan, dns: ClusterDns, pods: Sequence[KubeObject]
 ) -> tuple[DnsConfiguration | None, DnsConfiguration | None, list[Gap]]:
     """Return the configurations of the DNS servers and of NodeLocal DNSCache (None if absent or unknown), and gaps.
+
+    Both are read together, because one alone does not show a query's path.
 
     Raises:
         ProbeError: a configuration cannot be read; MissingConfigMapError if its ConfigMap does not exist.
@@ -536,7 +538,7 @@ def query_with_retry(
         send: sends a batch of queries.
         make_queries: builds the queries in a fixed order, with new nonexistent names to avoid negative caching.
         limit: the latency budget in seconds.
-        is_on_dead_path: whether a query may have taken a dead path, so that it is not repeated.
+        is_on_dead_path: whether a query may have crossed nodes that cannot reach each other. It is then not repeated.
     """
 
     def is_late(response: DnsResponse) -> bool:
@@ -608,7 +610,7 @@ def build_queries(
 def service_paths(
     plan: Plan, by_region: Mapping[str, DnsObjects], nodes: Sequence[tuple[str, str]]
 ) -> Iterator[ServicePath]:
-    """Yield the DNS paths to sample: nodes to their resolver, nodes to each DNS pod, DNS pods' nodes to upstreams."""
+    """Yield DNS paths to sample: each node to its resolver, two nodes to each DNS pod, its node to each upstream."""
     facts = merge_objects(by_region)
     for region, objects in by_region.items():
         client, sources = plan.region(region), [node for node in nodes if node[0] == region]
@@ -679,7 +681,7 @@ def _database_queries(
 def _resolver_queries(
     plan: Plan, facts: Dns, client: str, owner: str, local: Callable[..., DnsQuery]
 ) -> Iterator[DnsQuery]:
-    """Yield the AAAA and search-path queries that Go and libc also send when they resolve the database's names."""
+    """Yield the AAAA and search-path queries that Go and libc also send, and wait for, to resolve database names."""
     database, pods = database_of(plan), _pod_names(plan, owner, facts.members)
     for pod in pods:
         yield local(QueryPurpose.IPV6, database.pod_fqdn(owner, pod), owner, kind="AAAA")
@@ -721,7 +723,10 @@ def _direct_queries(plan: Plan, facts: Dns, region: str, host: str) -> Iterator[
 
 
 def _foreign_owner(name: str, answers: Sequence[Sequence[Any]]) -> str:
-    """Return the first record name in `answers` that is neither `name` nor a CNAME target, or "" if there is none."""
+    """Return the first record name in `answers` that is neither `name` nor a CNAME target, or "" if there is none.
+
+    Resolvers discard such records.
+    """
     valid = {name.lower(), *(value.lower() for _, kind, _, value in answers if kind == "CNAME")}
     return next((owner for owner, *_ in answers if owner.lower() not in valid), "")
 

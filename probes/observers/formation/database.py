@@ -97,6 +97,7 @@ def check_own_throughput(clusters: Clusters, probe_set: ProbeSet, row: CrossRegi
     """Return a large row's result, marking its control as failed if the runner's own link to the pods is too slow.
 
     Only a row that failed twice is checked, by echoing as many bytes through the client pods of its two regions.
+    The row also travels between the runner and those pods, which is not the network under test.
     """
     if row.seen is not None or row.repetition is None or row.repetition.control_failure:
         return row

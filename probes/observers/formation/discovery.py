@@ -27,7 +27,7 @@ from meshproof.model.plan import DatabasePlan, Engine
 def discover_databases(cluster: Cluster) -> Iterator[DatabasePlan]:
     """Yield a single-region plan for each CockroachDB or Patroni database found in the cluster. Raises ApiError.
 
-    What is not found keeps its default. Secrets are not read, and sizes stay undeclared.
+    There is one per governing Service. Settings not found keep defaults. Secrets are not read; sizes stay undeclared.
     """
     services, pods = cluster.items("/api/v1/services"), cluster.items("/api/v1/pods")
     subdomains = {(pod["metadata"]["namespace"], pod["spec"].get("subdomain")) for pod in pods}
@@ -60,7 +60,10 @@ def runs_database(pod: KubeObject) -> bool:
 
 
 def _desired_replicas(cluster: Cluster, members: Sequence[KubeObject]) -> int:
-    """Return the desired number of database pods: their StatefulSets' replicas if readable, else the pods found."""
+    """Return the desired number of database pods: their StatefulSets' replicas if readable, else the pods found.
+
+    The pods alone may be too few: with `OrderedReady`, the others are not created until the first is Ready.
+    """
     counts = Counter(map(controller_of, members))
     if any(kind == STATEFUL_SET for kind, _ in counts):
         with suppress_status(HTTPStatus.FORBIDDEN):
@@ -114,7 +117,10 @@ def _has_operator(cluster: Cluster, pod: KubeObject) -> bool:
 
 
 def _operator(pods: Sequence[KubeObject], database_namespace: str) -> str | None:
-    """Guess the name of the CockroachDB operator's Deployment from its pods; None unless exactly one matches."""
+    """Guess the name of the CockroachDB operator's Deployment from its pods; None unless exactly one matches.
+
+    It is guessed by name, because no reference leads from a custom resource to its controller.
+    """
     owners = ((pod["metadata"]["namespace"], *controller_of(pod)) for pod in pods)
     found = {
         f"{namespace}/{name.rpartition('-')[0]}".removeprefix(f"{database_namespace}/")

@@ -369,7 +369,7 @@ class _EncapsulationObserver:
         ]
 
     def _external_injections(self, devices: Mapping[ProbePod, list[TunnelInterface]]) -> list[Injection]:
-        """Plan crafted tunnel packets from the external host to each node's public and private address."""
+        """Plan crafted packets from outside to each node's public IP and, in case it is routed, its private IP."""
         if not self.external_hosts:
             return []
         (sender,) = self.external_hosts
@@ -557,7 +557,10 @@ class _EncryptionObserver(_EncapsulationObserver):
         return results
 
     def _sent_to(self, host: ProbePod, destinations: Iterable[str]) -> bool:
-        """Return whether a destination is the IP of `host` or, with natively routed IPsec, a pod IP of its region."""
+        """Return whether a destination is the IP of `host` or, with natively routed IPsec, a pod IP of its region.
+
+        With native routing, Cilium sends ESP to the node's router IP, which is in a pod CIDR.
+        """
         plan = self.clusters.fleet.plan
         by_router_ip = plan.vpc_routes_pods and plan.cni_settings.encryption is Encryption.IPSEC
         return any(

@@ -50,7 +50,7 @@ class _Bypass:
 
     Attributes:
         control: a flow through the same node to a pod without a role, which shows that NodePorts are reachable.
-        node: (region, name).
+        node: the (region, name) of the node whose NodePort is used.
     """
 
     flow: FlowSpec
@@ -122,7 +122,10 @@ def _bypasses(matrix: FlowMatrix) -> Iterator[_Bypass]:
 
 
 def _reachability_control(matrix: FlowMatrix, source: Peer, node: Peer) -> FlowSpec | None:
-    """Return a control flow through a NodePort of `node` to a pod without a role; None if no pods are suitable."""
+    """Return a control flow through a NodePort of `node` to a pod without a role; None if no pods are suitable.
+
+    A `source` that policy may restrict is replaced by a probe pod near it.
+    """
     unrestricted = [source] if source.participant.kind is PeerKind.NO_ROLE else []
     for target in matrix.no_role(node.region):
         for port, node_port in target.endpoint.node_ports:
@@ -175,7 +178,7 @@ def probe_spoofing(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
 def _spoof_cases(matrix: FlowMatrix) -> Iterator[_SpoofCase]:
     """Yield a spoofing test per region, in which a pod without a role sends to a probe pod as a database test pod.
 
-    The victim is a test pod, so that no packet has the address of a real one.
+    The impersonated pod is preferably remote. It is a test pod, so that no packet has the address of a real one.
     """
     victims = matrix.select(PeerKind.ROLE, DATABASE)
     for sender in one_per_region(matrix.no_role()):
@@ -186,7 +189,7 @@ def _spoof_cases(matrix: FlowMatrix) -> Iterator[_SpoofCase]:
 
 
 def _send_spoofed(cluster: Cluster, attempt: _SpoofCase) -> FlowTrial:
-    """Send spoofed and control datagrams, and return whether the spoofed ones arrived. Raises ProbeError."""
+    """Send spoofed datagrams and return whether they arrived. Raises ProbeError if sending or a control fails."""
     sender, target, victim = (peer.endpoint for peer in (attempt.sender, attempt.target, attempt.victim))
     assert sender.pod is not None
     assert target.pod is not None

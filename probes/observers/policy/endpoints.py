@@ -44,7 +44,7 @@ class Endpoints:
     """The existing pods, nodes and servers that can be sources or targets of network policy probes.
 
     Attributes:
-        gaps: endpoints that could not be discovered, or cannot send although the file allows it.
+        gaps: endpoints that could not be discovered, or cannot send although the environment file allows it.
         ipv6: regions whose pods have IPv6 addresses; None if a cluster could not be read.
     """
 

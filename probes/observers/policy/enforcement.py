@@ -90,7 +90,10 @@ def _probe_with_test_pods(
     *,
     budget: ScanBudget,
 ) -> Enforcement:
-    """Add the test pods to the existing endpoints, and run all policy probes except port scans from probe pods."""
+    """Add the test pods to the existing endpoints, and run all policy probes except port scans from probe pods.
+
+    The existing endpoints keep their indexes.
+    """
     plan, started = clusters.fleet.plan, [to_flow_endpoint(test_pod) for test_pod in test_pods]
     unused = _unrepresentative(plan, policies, [*existing.matrix.endpoints, *started])
     matrix = existing.matrix.extended(endpoint for endpoint in started if endpoint not in unused)

@@ -28,9 +28,9 @@ class ExistingPods:
     """The policy tests that already running pods can perform, and the test pods that are needed for the rest.
 
     Attributes:
-        matrix: their endpoints.
+        matrix: the flow matrix with the running pods as its endpoints.
         scan_sources: the index of the probe pod that scans a real database pod, by the index of the latter.
-        needs: by region, what is left to test pods.
+        needs: by region, the test pods that must be created for the remaining probes.
     """
 
     matrix: FlowMatrix

@@ -151,9 +151,9 @@ def probe_flows(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Se
 
 
 def is_on_dead_path(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> bool:
-    """Return whether a flow between test or probe pods uses a pair of nodes already known not to reach each other.
+    """Return whether a flow from a test or probe pod uses a pair of nodes already known not to reach each other.
 
-    It is False for flows from real pods, to nodes or through NodePorts: a firewall may treat those differently.
+    It is False for flows to nodes or through NodePorts, and from real pods: a firewall may admit only the database.
     """
     source, target = endpoints[flow.source].participant, endpoints[flow.target].participant
     if source.kind not in (PeerKind.ROLE, PeerKind.NO_ROLE) or target.kind is PeerKind.NODE or flow.via:

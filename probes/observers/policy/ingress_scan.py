@@ -60,7 +60,7 @@ class _Scan:
 def scan_ingress(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget, sources: Mapping[int, int]) -> ScanResults:
     """Scan the TCP ports of database pods, with positive controls before and after each scan. Errors become gaps.
 
-    `sources` maps the index of each target to that of the pod that scans it.
+    `sources` maps the index of each target to that of the pod that scans it. A source scans one pod at a time.
     """
     if budget.width is ScanWidth.NONE:
         return ScanResults(())

@@ -290,7 +290,7 @@ class FlowMatrix:
         return tuple(filter(None, (self._source_control(source, target), allowed))) if allowed else ()
 
     def _source_control(self, source: Peer, target: Peer) -> FlowSpec | None:
-        """Return a control flow that shows `source` can send: to a probe pod, or a declared one to the database."""
+        """Return a control flow from `source`: to a probe pod or, if it may have an egress policy, a declared one."""
         pod = source.endpoint.pod
         may_be_restricted = pod and (pod.workload or pod.client_only)
         if may_be_restricted and (declared := self._first_allowed([source], self.select(PeerKind.MEMBER, DATABASE))):

@@ -150,7 +150,10 @@ def _read_pods(cluster: Cluster, plan: Plan) -> Policies:
 
 
 def _read_endpoints(cluster: Cluster, plan: Plan, pods: list[KubeObject]) -> Iterator[PolicyEndpoint]:
-    """Yield each pod as a `PolicyEndpoint` (labels, ports, addresses), except terminating pods and test pods."""
+    """Yield each pod as a `PolicyEndpoint` (labels, ports, addresses), except terminating pods and test pods.
+
+    StatefulSets' template labels are read only in the database namespace.
+    """
     database = database_of(plan)
     namespace = database.namespace(cluster.region)
     templates = {
@@ -274,7 +277,7 @@ def _cilium_settings(cluster: Cluster, containers: list[KubeObject]) -> Iterator
 
 
 def _overrides(containers: list[KubeObject], prefix: str, keys: tuple[str, ...]) -> Iterator[tuple[str, str]]:
-    """Yield the values of the settings `keys` in the CNI agents' arguments and environment variables."""
+    """Yield the settings `keys` in the CNI agents' arguments and environment variables, which take precedence."""
     for container in containers:
         for key in keys:
             if value := container_setting(container, key, prefix):

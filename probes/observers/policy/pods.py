@@ -68,7 +68,7 @@ class PolicyPod:
         role: its role in the policy intent, or "".
         listeners: (protocol, port) of each started listener.
         exposed_ports: TCP ports to expose through a NodePort Service.
-        node_ports: the NodePorts allocated for them.
+        node_ports: the (port, NodePort) pairs allocated for `exposed_ports`.
         net_raw: grant CAP_NET_RAW, to spoof source addresses.
         labels: custom labels, such as for probing a witness flow; only used without a role.
         unrestricted: it is one of the run's regular probe pods.
@@ -104,7 +104,7 @@ class RegionNeeds:
     """The test pods that a region needs, because its existing pods cannot send or receive some policy probes.
 
     Attributes:
-        roles: those that no existing pod represents. For the database, no real pod can send.
+        roles: the policy roles that no existing pod represents; the database's if no real database pod can send.
         scan_nodes: the nodes with a database pod that no probe pod can scan.
         database: whether pods with the database labels are of any use, because policy treats them like the real ones.
     """
@@ -239,7 +239,7 @@ def matrix_manifests(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> l
 
 
 def roles_with_test_pods(policy: PolicyPlan) -> list[str]:
-    """Return the roles that get test pods: the database, and others that name no namespace, except the client."""
+    """Return the roles that get test pods: the database, and those without a namespace. Probe pods are the clients."""
     others = (role.name for role in policy.roles if role.name not in (DATABASE, CLIENT) and not role.namespaces)
     return [DATABASE, *others]
 

@@ -96,7 +96,10 @@ def sweep_ports(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> S
 
 
 def begin_scans(clusters: Clusters, matrix: FlowMatrix, pairs: Iterable[tuple[int, int]]) -> ScanBatch:
-    """Return a batch that splits (source, target) index pairs into scans to run and earlier results to reuse."""
+    """Return a batch that splits (source, target) index pairs into scans to run and earlier results to reuse.
+
+    A scan counts as passed if it reached exactly the declared ports.
+    """
 
     def describe(pair: tuple[int, int]) -> Measurement:
         # Test pods are created anew, so the source need only be of the same kind.

@@ -76,7 +76,7 @@ class Obstacle:
     Attributes:
         problem: names the policy and the traffic.
         fatal: it certainly denies traffic without which a run must not start.
-        owner_action: what to change in the policy or the file; "" if the policies of `meshproof rbac` suffice.
+        owner_action: what to change in the policy or environment file; "" if the policies of `meshproof rbac` suffice.
     """
 
     problem: str
@@ -131,7 +131,8 @@ class ProbeTraffic:
     def client_obstacles(self) -> dict[str, Obstacle]:
         """By region, the policy that keeps the run's client pods from the database; empty unless all regions do so.
 
-        The obstacles are fatal if the role names no namespace, and only that of the probes keeps them out.
+        If only some regions deny them, a policy is at fault. The obstacles are fatal if the client role names no
+        namespace, and the client pods are denied only because they run in the probe namespace.
         """
         role = client_role(self._fleet)
         flows = self._sample.client_logins()
@@ -153,7 +154,7 @@ class ProbeTraffic:
         return obstacles
 
     def _admitting_namespace(self, flow: Flow) -> str:
-        """Return a namespace from which the flow's source pod would be allowed to reach the target; "" if none."""
+        """Return a namespace from which the flow's source could reach the target, preferably the target's; or ""."""
         names = sorted(name for region, name in self._snapshot.namespaces if region == flow.source.cluster)
         for name in (flow.target.namespace, *names):
             moved = replace(flow.source, namespace=name)

@@ -84,7 +84,7 @@ def probe_relabelling(clusters: Clusters, matrix: FlowMatrix, earlier: Sequence[
 
 
 def _cases(matrix: FlowMatrix) -> list[_Case]:
-    """Return a test case for each pod to relabel: flows from a pod without a role, and from a database pod."""
+    """Return a case per pod to relabel: flows from a pod without a role, and from a preferably remote database pod."""
     targets = [pod for pod in matrix.peers if pod.endpoint.relabelled]
     senders = [pod for pod in matrix.senders(DATABASE) if pod not in targets]
     cases = []
@@ -172,7 +172,10 @@ def _set_labels(cluster: Cluster, pod: ProbePod, labels: Mapping[str, str | None
 
 
 def _without_labels(matrix: FlowMatrix, denied: FlowSpec) -> FlowSpec:
-    """Return a denied flow as one that must pass, for when its target has lost the database labels."""
+    """Return a denied flow as one that must pass, for when its target has lost the database labels.
+
+    Its control is the same flow to the pod without a role on the target's node.
+    """
     source = matrix.peers[denied.source]
     neighbours = _no_role_neighbours(matrix, matrix.peers[denied.target])
     controls = tuple(source.flow_to(pod, denied.kind, denied.port) for pod in neighbours if pod != source)

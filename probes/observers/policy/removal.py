@@ -35,9 +35,11 @@ CONTROL_PORT = deploy.TCP_PORT
 def observe_removal(clusters: Clusters, probe_set: ProbeSet, partitions: Partitions) -> PolicyRemoval:
     """Probe test pods before, during and after a temporary NetworkPolicy that isolates one of them per region.
 
+    Each isolated pod is probed to and from a peer in every region.
+
     Args:
         clusters: the clusters.
-        probe_set: the run's probes, whose nodes are used.
+        probe_set: the run's probe pods, on whose nodes the test pods run.
         partitions: regions that are partitioned from each other; nothing is probed between them.
 
     Raises:
@@ -74,7 +76,10 @@ def observe_removal(clusters: Clusters, probe_set: ProbeSet, partitions: Partiti
 
 @contextmanager
 def isolated(clusters: Clusters, pods: Sequence[ProbePod]) -> Iterator[None]:
-    """Isolate each pod, except for one TCP control port, with a NetworkPolicy until exit. Raises ApiError."""
+    """Isolate each pod, except for one TCP control port, with a NetworkPolicy until exit. Raises ApiError.
+
+    Each policy is also garbage-collected with its pod.
+    """
     with ExitStack() as stack:
         for pod in pods:
             cluster = clusters.cluster(pod.region)
@@ -87,7 +92,10 @@ def isolated(clusters: Clusters, pods: Sequence[ProbePod]) -> Iterator[None]:
 
 
 def is_temporary(policy: KubeObject) -> bool:
-    """Return whether a NetworkPolicy is a temporary one that isolates a test pod, by both its label and its spec."""
+    """Return whether a NetworkPolicy is a temporary one that isolates a test pod, by both its label and its spec.
+
+    The label alone must not hide a policy from the checks.
+    """
     metadata = policy["metadata"]
     return OWNED in (metadata.get("labels") or {}) and policy.get("spec") == _spec(metadata["name"])
 

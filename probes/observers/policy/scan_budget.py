@@ -28,11 +28,11 @@ class ScanBudget:
     """The free conntrack capacity, which decides whether a port scan may cover all ports or a sample. Thread-safe.
 
     Attributes:
-        conntrack: the tables before the first scan.
-        logging_regions: those with a policy that logs packets.
+        conntrack: the nodes' conntrack tables before the first scan.
+        logging_regions: the regions with a policy that logs packets.
         rounds: how often the run may have scanned, including this time. Cilium's count can predate the earlier scans.
         gaps: failed requests, which may have narrowed a scan.
-        degraded: the database is degraded, so no scan is full.
+        degraded: the database is degraded, so no scan covers all ports.
     """
 
     width: ScanWidth
@@ -47,7 +47,7 @@ class ScanBudget:
 
     @property
     def is_known(self) -> bool:
-        """Whether this budget is final: no request for it failed, and the database is not degraded."""
+        """Whether this budget is final. After a failed request or with a degraded database, a retry may allow more."""
         return not (self.gaps or self.conntrack.gaps or self.degraded)
 
     def local_objection(self, node: NodeKey, *, rate: int) -> str:
@@ -97,7 +97,10 @@ class ScanBudget:
         return not has_gap and any(table.data_plane is self._plane(node) for table in self._tables(node))
 
     def _entries(self, source: NodeKey, target: NodeKey, rate: int) -> Counter[ConntrackTable]:
-        """Return the most entries that a scan of all ports adds to each conntrack table of the two nodes."""
+        """Return the most entries that a scan of all ports adds to each conntrack table of the two nodes.
+
+        Cilium tracks each end separately, even on one node.
+        """
         entries = Counter[ConntrackTable]()
         if not self._is_untracked(source, target):
             for table in (*self._tables(source), *self._tables(target)):
@@ -109,7 +112,10 @@ class ScanBudget:
 
 
 def read_scan_budget(clusters: Clusters, probe_set: ProbeSet, policies: Policies) -> ScanBudget:
-    """Read the data planes and conntrack usage that decide whether port scans may cover all ports or only a sample."""
+    """Read the data planes and conntrack usage that decide whether port scans may cover all ports or only a sample.
+
+    The run's `--port-scan` is the upper limit. Anything that cannot be read leads to a sample.
+    """
     width = ScanWidth(clusters.port_scan_width)
     if width in (ScanWidth.NONE, ScanWidth.SAMPLE):
         return ScanBudget(width)

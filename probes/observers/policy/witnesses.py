@@ -37,7 +37,10 @@ _NO_VANTAGE_POINT = "no pair of probe endpoints matches the flow"
 def probe_witnesses(
     clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, policies: Policies
 ) -> tuple[WitnessProbe, ...]:
-    """Probe each undeclared flow that the policies appear to allow, and return whether it really passes."""
+    """Probe each undeclared flow that the policies appear to allow, and return whether it really passes.
+
+    Clusters whose policies could not be read completely are skipped.
+    """
     snapshot, undeclared = evaluate_undeclared_flows(
         policies, clusters.fleet.plan, probe_addresses(matrix.participants())
     )

@@ -70,7 +70,10 @@ def _read_cilium(cluster: Cluster, pod: ProbePod) -> list[ConntrackTable]:
 
 
 def cilium_tables(region: str, node: str, outputs: Mapping[str, CliOutput]) -> Iterator[ConntrackTable]:
-    """Yield the size and usage of Cilium's BPF conntrack maps from `CILIUM_COMMANDS` output. Raises ExecFailed."""
+    """Yield the size and usage of Cilium's BPF conntrack maps from `CILIUM_COMMANDS` output. Raises ExecFailed.
+
+    Cilium reports no pressure metric for an empty map.
+    """
     pressure = outputs["pressure"].read(parse_map_pressure)
     if "ct4_global" not in pressure:
         raise ExecFailed("the agent does not report cilium_bpf_map_pressure for ct4_global")

@@ -349,7 +349,7 @@ def _members(clusters: Clusters, prober: PairProber) -> list[MemberPod]:
 
 
 def _assign(nodes: list[Node], members: list[MemberPod], count: int) -> dict[Node, list[MemberPod]]:
-    """Assign each node the database pods to probe: its own, and about `count` per region, so that all are covered."""
+    """Assign each node the database pods to probe: its own, and `count` per region, or more to cover them all."""
     assigned: dict[Node, list[MemberPod]] = {node: [] for node in nodes}
     for source in dict.fromkeys(region for region, _ in nodes):
         sources = [node for node in nodes if node[0] == source]

@@ -47,7 +47,7 @@ UDP_WINDOW = 18
     depends_on=Dependency.NETWORK,
 )
 def observe_loss(clusters: Clusters, probe_set: ProbeSet) -> PacketLoss:
-    """Measure TCP and UDP loss between pairs of nodes, and take a second, larger sample where anything was lost."""
+    """Measure TCP and UDP loss between node pairs, and again with a larger sample after any loss. Both count."""
     prober = PairProber(clusters, probe_set)
     pairs = prober.plan("loss", _cost(FLOWS, SEGMENTS, DATAGRAMS))
     # Without any loss, 4.6 / budget packets bound the rate by the budget with 99% confidence.

@@ -129,8 +129,8 @@ def choose_targets(
 ) -> tuple[dict[int, tuple[int, ...]], Sampling | None]:
     """Choose the pods that each pod probes. Return {pod index: target indexes}, and the sampling (None if all).
 
-    `limit` and `seed` are those of `choose_pairs`. Host network pods probe only each other and are sampled only
-    with `sample`.
+    Above `limit` pairs, a random sample is drawn with `seed`. Host network pods probe only each other and are sampled
+    only with `sample`.
     """
     targets: dict[int, tuple[int, ...]] = {}
     sampling = None

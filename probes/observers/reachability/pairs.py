@@ -76,7 +76,10 @@ class PairProber:
         self._spent[purpose] += size
 
     def plan(self, purpose: str, cost: float) -> list[NodePair]:
-        """Return as many node pairs, at `cost` bytes each, as the traffic limit allows; [] and a gap if too few."""
+        """Return as many node pairs, at `cost` bytes each, as the traffic limit allows.
+
+        If they cannot cover every node, record a gap and return [].
+        """
         pairs = affordable_pairs(self.nodes(), self.affordable(purpose, cost))
         if not pairs and len({region for region, _ in self.nodes()}) > 1:
             self.gaps.append(Gap("", purpose, "traffic_limit is too low to cover every node", (purpose,)))

@@ -128,7 +128,8 @@ def _measure_throughput(
 ) -> tuple[list[ThroughputSample], dict[NodePair, ThroughputSample]]:
     """Return short throughput samples that cover every node, and samples by pair that compare pods with nodes.
 
-    A degraded database rules out the comparison and, if the cause of that is known, also the short samples.
+    A degraded database rules out the comparison. The short samples are still taken if the cause of the degradation
+    is unknown, because it may be a slow path.
     """
     samples = [] if condition.explained else _measure_nodes(transfers, budgets)  # first: it finds the pods' MSS
     if not condition.degraded:
@@ -172,7 +173,7 @@ def with_peers(suspects: set[NodePair], pairs: Sequence[NodePair]) -> list[NodeP
 def combine_rounds(first: Iterable[RttSample], second: Rtts, suspects: set[NodePair]) -> list[RttSample]:
     """Merge two rounds of RTT samples into one per pair: the second for a suspect, and otherwise the faster one.
 
-    A suspect gets its second sample, even an empty one: the better of the two would hide jitter.
+    Only a delay in both rounds remains. A suspect gets its second sample, even if empty: the better would hide jitter.
     """
     combined = []
     for sample in first:
@@ -184,7 +185,10 @@ def combine_rounds(first: Iterable[RttSample], second: Rtts, suspects: set[NodeP
 
 
 def _compared_pairs(planned: Iterable[NodePair]) -> dict[tuple[str, str], list[NodePair]]:
-    """Choose, by ordered pair of regions, up to `MAX_HOST_PAIRS` node pairs to compare with the host network."""
+    """Choose, by ordered pair of regions, up to `MAX_HOST_PAIRS` node pairs to compare with the host network.
+
+    The last pairs are chosen, because the last nodes are usually not route reflectors.
+    """
     groups: defaultdict[tuple[str, str], list[NodePair]] = defaultdict(list)
     for pair in sorted(planned, key=lambda pair: (pair.regions, pair.source, pair.target)):
         groups[pair.regions].append(pair)
@@ -419,7 +423,7 @@ def read_transfer(pair: NodePair, rounds: Sequence[TransferRound]) -> Throughput
 
 
 def _compare_with_nodes(transfers: Transfers, pairs: list[NodePair], ratio: float) -> dict[NodePair, ThroughputSample]:
-    """Measure each pair's throughput between pods and between nodes, with more data if pods may be below `ratio`."""
+    """Measure pod and node throughput per pair, with more data on long paths or if pods may be below `ratio`."""
     prober = transfers.prober
     size = min(TRANSFER_BYTES, prober.affordable("throughput ratio", max(1, len(pairs)) * 2 * MAX_ROUNDS * OVERHEAD))
 

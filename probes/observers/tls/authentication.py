@@ -216,7 +216,8 @@ def plan_handshakes(design: Plan, source: str, members: Sequence[MemberPod]) -> 
 def choose_routes(design: Plan, sources: Sequence[str], members: Sequence[MemberPod]) -> list[Route]:
     """Return (client region, database pod) pairs for login tests: one allowed region per pod, to limit log noise.
 
-    The regions take turns: a pod's flags apply to all clients, and CockroachDB's rules for a client to all pods.
+    Every failed login shows in the database's log. The regions take turns: a pod's flags apply to all clients, and
+    CockroachDB's rules for a client to all pods.
     """
     plan, routes = database_of(design), []
     for turn, member in enumerate(members, start=1):

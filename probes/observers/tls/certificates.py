@@ -71,8 +71,8 @@ class TlsTarget:
         name: the SNI hostname.
         plain: connect without TLS.
         credential: the client certificate for mTLS.
-        request: sent after the handshake.
-        protocols: offered by ALPN.
+        request: the bytes to send after the handshake.
+        protocols: the application protocols to offer by ALPN.
     """
 
     address: IPv4Address

@@ -174,7 +174,7 @@ def parse_files(member: MemberPod, output: str) -> tuple[list[MountedFile], list
 
 
 def _decode_entry(data: str) -> str:
-    """Decode a Secret's base64 value to text, dropping non-ASCII bytes; "" if it is not valid base64."""
+    """Decode a Secret's base64 value; "" if invalid. Non-ASCII bytes are dropped, as other text may surround PEM."""
     try:
         return base64.b64decode(data).decode("ascii", "ignore")
     except binascii.Error:

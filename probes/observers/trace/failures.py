@@ -59,17 +59,17 @@ class _NodePaths:
         self._received = Counter((a[0], b, protocol, fails) for (a, b, protocol), fails in self.fails.items())
 
     def others_from(self, source: NodeKey, region: str, protocol: ProbeProtocol) -> OtherPaths:
-        """Count the working and failing paths from a node to a region, leaving out the one failing path in question."""
+        """Count a node's working and failing paths to a region, minus the failing one that the caller diagnoses."""
         return OtherPaths(self._sent[source, region, protocol, False], self._sent[source, region, protocol, True] - 1)
 
     def others_to(self, target: NodeKey, region: str, protocol: ProbeProtocol) -> OtherPaths:
-        """Count the working and failing paths from a region to a node, leaving out the one failing path in question."""
+        """Count a region's working and failing paths to a node, minus the failing one that the caller diagnoses."""
         working, failing = (self._received[region, target, protocol, fails] for fails in (False, True))
         return OtherPaths(working, failing - 1)
 
 
 class FailureFinder:
-    """A finder of failed flows to trace. `readers` maps fact family names to functions that yield their failures."""
+    """A finder of failed flows to trace. `readers` has a function for each fact family, the most specific first."""
 
     def __init__(self, fleet: Fleet, policies: Policies, probe_set: ProbeSet) -> None:
         self._plan, self._policies = fleet.plan, policies

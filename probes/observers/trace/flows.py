@@ -16,7 +16,7 @@ With those that follow, they are ephemeral both in Linux and in RFC 6335, so tha
 
 
 def traceable_flow(plan: Plan, probe: ObservedFlow) -> TracedFlow | None:
-    """Convert a probe to a flow that can be traced; None if it targets a ClusterIP or is not TCP or UDP over IPv4."""
+    """Convert a probe to a traceable flow; None unless TCP or UDP over IPv4, or if to a ClusterIP (target varies)."""
     source, target, trial = probe.source, probe.target, probe.trial
     to_service = any(target.address in region.service_cidr for region in plan.regions)
     if to_service or target.family != 4 or trial.protocol not in ("TCP", "UDP"):

@@ -25,7 +25,7 @@ class Headers:
 
     Attributes:
         identity: what NAT leaves unchanged: the sequence number of TCP, or the IP ID and the length of UDP.
-        opens: it can be a request: a SYN or a datagram.
+        opens: the packet can be a request: a SYN or a datagram.
         timestamp: TCP's TSval, if any, in which a retransmission differs.
     """
 

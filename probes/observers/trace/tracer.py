@@ -117,7 +117,10 @@ class _Tracer:
         )
 
     def _control_senders(self) -> Iterator[_Sender]:
-        """Yield the probe pods that send TCP and UDP controls: between the flow's nodes, and to a third node."""
+        """Yield the probe pods that send TCP and UDP controls: between the flow's nodes, and to a third node.
+
+        A fault may spare one protocol, one direction, or the path to a third node.
+        """
         pods = first_on_each_node(self._probe_set) if self._plan.underlay.admits_probes else []
         ends = [pod for pod in pods if pod.node_key in self._nodes]
         regions = {region for region, _ in self._nodes}
@@ -168,7 +171,10 @@ class _Tracer:
         return [self._name] if is_source else [self._name, f"{self._name}-senders"]
 
     def _stop_captures(self, started: dict[ProbePod, FlowRoutesResult]) -> list[Frame]:
-        """Stop the captures and return their frames. A node whose capture dropped packets becomes a gap."""
+        """Stop the captures and return their frames. A node whose capture dropped packets becomes a gap.
+
+        The source's node must come first in `started`.
+        """
 
         def stop(cluster: Cluster, host: ProbePod) -> list[CaptureState]:
             names = self._capture_names(host)
@@ -215,7 +221,7 @@ def _frames(host: ProbePod, state: CaptureState, devices: FlowRoutesResult) -> I
 def _attempts(
     sender: _Sender, outcomes: Sequence[ProbeOutcome], frames: Sequence[Frame]
 ) -> Iterator[tuple[TraceAttempt, list[Frame]]]:
-    """Yield each conclusive probe of a sender as a trace attempt, with the captured frames that belong to it."""
+    """Yield each conclusive probe of a sender as a trace attempt with its frames. Other frames are discarded."""
     for port, outcome in zip(sender.ports, outcomes, strict=True):
         requests, replies = find_exchange(frames, (str(sender.pod.address), port))
         if outcome is ProbeOutcome.DROPPED:

@@ -83,7 +83,10 @@ class NodeAddresses:
             return self._listed
 
     def _read_addresses(self, cluster: Cluster) -> list[tuple[str, str]]:
-        """Return (address, node name) for all addresses of a cluster's nodes, including those of tunnel devices."""
+        """Return (address, node name) for all addresses of a cluster's nodes, including those of tunnel devices.
+
+        All are needed, because a node sends ICMP errors from the address of the device that leads back to the sender.
+        """
         found = []
         for node in cluster.items("/api/v1/nodes"):
             name, annotations = node["metadata"]["name"], node["metadata"].get("annotations") or {}
@@ -228,7 +231,7 @@ class _TtlTracer:
         return spec | {"mark": (TRACE_PREFIX + secrets.token_bytes(3)).hex()} if self._target else spec
 
     def _controls(self, pod: ProbePod, address: str, receiver: ProbePod | None, ttl: int) -> list[BatchSpec]:
-        """Return control probes with this TTL in the protocols that the flow does not use: TCP or UDP, then ICMP."""
+        """Return control probes with this TTL in the two other protocols. ICMP comes last, as it is often filtered."""
         listens = receiver is not None and receiver.ready
         ports = (receiver.udp_port, receiver.tcp_port) if receiver and listens else (UNUSED_PORT, UNUSED_PORT)
         kind, port = ("datagram", ports[0]) if self._flow.protocol is ProbeProtocol.TCP else ("connect", ports[1])
@@ -266,7 +269,10 @@ class _TtlTracer:
         return nodes
 
     def _with_nodes(self, pod: ProbePod, probes: Sequence[TtlProbe], nodes: dict[str, Place]) -> Iterator[TtlProbe]:
-        """Yield the TTL probes with `node` set to the node or cluster that sent each one's ICMP error, if known."""
+        """Yield the TTL probes with `node` set to the node or cluster that sent each one's ICMP error, if known.
+
+        A pod's interface has no address on its node, so the node answers the first hop from any of its other addresses.
+        """
         gateways = {probe.sender for probe in probes if probe.expired and probe.ttl == 1}
         for probe in probes:
             node = nodes.get(str(probe.sender)) or self._cluster_of(probe.sender)

@@ -26,10 +26,10 @@ AGENT_TIMEOUT = timedelta(seconds=20)
 def mark_undelivered(
     clusters: Clusters, hosts: Sequence[ProbePod], probes: Sequence[UnderlayPortProbe]
 ) -> list[UnderlayPortProbe]:
-    """Repeat timed-out BGP port probes, and return all with `undelivered` set if TCPMD5NotFound did not rise.
+    """Repeat timed-out BGP port probes, and return all probes, with `undelivered` set where no SYN arrived.
 
-    Only probes of a BGP port that answered no node of their region are repeated. The counter does not tell senders
-    apart, so the regions take turns. A probe stays as it is if an agent fails.
+    Only probes of a BGP port that answered no node of their region are repeated. The target's TCPMD5NotFound counter
+    shows arrivals, but not senders, so the regions take turns. A probe stays as it is if an agent fails.
     """
     bgp = [probe for probe in probes if probe.role is PortRole.BGP]
     answered = {(probe.source.region, probe.target) for probe in bgp if probe.outcome in UNFILTERED}

@@ -73,6 +73,7 @@ def find(ec2: Ec2, kind: ResourceKind, run_id: str = "") -> list[Json]:
     """Return the EC2 resources of a kind that one provisioning run, or any, has created and not yet deleted.
 
     The tags are checked here as well as by the filter, because the result decides what is deleted.
+    A VPC peering counts only in its requester's region.
     """
     return [
         resource
@@ -210,7 +211,10 @@ class IngressRule:
 
 
 def ingress_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
-    """Yield the security group rules for a region's nodes. Sources are CIDRs, which also work across regions."""
+    """Yield the security group rules for a region's nodes. Sources are CIDRs, which also work across regions.
+
+    A security group cannot be referenced across an inter-region peering.
+    """
     local, nodes = [region.node_cidr], [peer.node_cidr for peer in plan.regions]
     for ports in plan.underlay.open_ports:
         yield from _allow("administrators", plan.underlay.administrators, "tcp", *ports)

@@ -287,7 +287,7 @@ def _applies_at(policy: CalicoPolicy, stage: EnforcementStage) -> bool:
 
 
 def get_tier_settings(snapshot: PolicySnapshot, cluster: str, tier: str) -> tuple[float, bool]:
-    """Return a Calico tier's (order, default action is Deny); (0, True) if the cluster does not define the tier."""
+    """Return a Calico tier's (order, default action is Deny). An undefined tier is (0, True): before `default`."""
     return _tier_settings(snapshot, cluster).get(tier, (0.0, True))
 
 

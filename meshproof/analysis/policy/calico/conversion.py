@@ -64,6 +64,8 @@ def convert_network_policy(policy: Policy) -> CalicoPolicy:
 def convert_cluster_policy(policy: Policy) -> CalicoPolicy:
     """Convert a ClusterNetworkPolicy or (Baseline)AdminNetworkPolicy to the equivalent Calico policy.
 
+    The result applies only in the directions that have rules.
+
     Raises:
         ValueError: the policy is invalid.
     """
@@ -104,7 +106,10 @@ def _expand_rule(
 
 
 def _cluster_rules(name: str, direction: Direction, fields: Mapping[str, Any]) -> Iterator[CalicoRule]:
-    """Yield the Calico rules for an Admin or Baseline rule. If unconvertible, Accept gives none, others deny all."""
+    """Yield the Calico rules for an Admin or Baseline rule.
+
+    A rule that Calico cannot convert fails closed: Accept matches nothing, and Deny and Pass deny all traffic.
+    """
     action = _ACTIONS[fields["action"]]
     peers, protocols = fields.get(_PEER_FIELDS[direction]) or (), fields.get("protocols") or ()
     if any(map(_KNOWN_PEERS.isdisjoint, peers)) or any(map(_has_reversed_range, protocols)):

@@ -297,7 +297,10 @@ def _same_stage(policy: CalicoPolicy, other: CalicoPolicy) -> bool:
 
 
 def _criteria(entity: EntityRule) -> Iterator[Selector]:
-    """Yield the solver conditions that a rule's source or destination puts on a packet's address, port and labels."""
+    """Yield the solver conditions that a rule's source or destination puts on a packet's address, port and labels.
+
+    Their own keys contain a space, so they cannot collide with a label key.
+    """
     yield Within("IP address", entity.nets)
     yield Within("port number", ALL_PORTS)
     if entity.ports is not None:

@@ -221,7 +221,7 @@ class CalicoPolicy:
     """A policy in Felix's data model.
 
     Attributes:
-        order: infinity if unset.
+        order: the policy's position in its tier, lowest first; infinity if unset.
         rules: by direction, including directions that are not in `types`.
         untracked: `doNotTrack`. Untracked and pre-DNAT policies apply to host endpoints only.
     """
@@ -248,7 +248,7 @@ class CalicoPolicy:
 
     @property
     def sort_key(self) -> tuple[float, str, str, str]:
-        """The key that sorts the policies of a tier into evaluation order, with ties broken as in Calico 3.32."""
+        """The key that orders the policies of a tier. It breaks ties like Calico 3.32; earlier releases differ."""
         return self.order, self.policy.name, self.policy.namespace, self.policy.kind.value
 
     @property

@@ -38,7 +38,7 @@ def undeclared_flow_findings(
 ) -> tuple[list[Finding], list[Finding]]:
     """Return (violations, gaps) for the database flows that the policies allow and `policy.allow` does not declare.
 
-    An excess is a violation even if its witness probe failed, since only the peer's policy may be blocking it. It is a
+    Such a flow is a violation even if its probe failed, since only the peer's policy may be blocking it. It is a
     gap if an unread or unmodelled object could deny it, unless the probe succeeded.
 
     `direction` selects flows with non-database peers; None selects both directions between database pods.
@@ -75,7 +75,10 @@ def undeclared_flow_findings(
 def _unconfirmed_tiers(
     plan: Plan, policies: Policies, enforcement: Enforcement, direction: Direction | None
 ) -> Iterator[Finding]:
-    """Yield a gap for each undeclared flow that only an Admin or Baseline tier denies, unless seen to be enforced."""
+    """Yield a gap for each undeclared flow that only an Admin or Baseline tier denies, unless seen to be enforced.
+
+    Many CNIs ignore the policies of policy.networking.k8s.io.
+    """
     objects = tuple(policy for policy in policies.objects if not policy.api_version.startswith(CLUSTER_POLICY_GROUP))
     if len(objects) == len(policies.objects):
         return
@@ -108,7 +111,10 @@ def probe_addresses(participants: Iterable[Participant]) -> frozenset[IpAddress]
 def evaluate_undeclared_flows(
     policies: Policies, plan: Plan, transient: frozenset[IpAddress]
 ) -> tuple[PolicySnapshot, UndeclaredFlows]:
-    """Return the policy snapshot and the database flows that it allows beyond `policy.allow`."""
+    """Return the policy snapshot and the database flows that it allows beyond `policy.allow`.
+
+    A region without database pods is evaluated with one planned pod.
+    """
     snapshot = snapshot_of(policies, plan)
     role = next((role for role in intent_of(plan).roles if role.name == DATABASE), None)
     if role is None:
@@ -132,7 +138,7 @@ def evaluate_undeclared_flows(
 
 
 def _with_closed_ports(plan: Plan, policies: Policies) -> Plan:
-    """Return the plan with database-to-database flows declared for the ports that policy denies between all members."""
+    """Return the plan with those database ports declared that policy closes between all members, at either end."""
     required, intent = required_connections(policies, plan), intent_of(plan)
     members = [pod for region in plan.regions for pod in required.database(region.name)]
     ports = tuple(port for port in database_of(plan).ports if required.is_closed(members, members, port))

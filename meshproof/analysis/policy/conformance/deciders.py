@@ -38,7 +38,10 @@ def denying_tier(cluster: str, denial: DirectionDecision, overridden: str) -> Se
 
 
 def denying_policy(snapshot: PolicySnapshot, denial: Denial, traffic: str) -> Setting | None:
-    """Return the setting to blame for a denial: the denying rule, else a policy that isolates the pod, else None."""
+    """Return the setting to blame for a denial: the denying rule, else a policy that isolates the pod, else None.
+
+    `traffic` describes what is denied, such as "UDP 53 to DNS".
+    """
     cluster, decision, section = denial.pod.cluster, denial.decision, denial.direction.value
     consequence = "open connections may last, but new ones fail"
     if policy := policy_of(snapshot, cluster, decision.decider):
@@ -66,7 +69,10 @@ def allowing_rule(snapshot: PolicySnapshot, cluster: str, rule: str) -> Setting 
 
 
 def passing_rule(snapshot: PolicySnapshot, cluster: str, rule: str) -> Setting | None:
-    """Return the setting for a Calico Pass rule that lets a flow through; None unless it is in the default tier."""
+    """Return the setting for a Calico Pass rule that lets a flow through; None unless it is in the default tier.
+
+    In earlier tiers, a Pass rule is usual.
+    """
     policy = policy_of(snapshot, cluster, rule)
     if policy is None or policy.specs[0].get("tier", "default") != "default":
         return None

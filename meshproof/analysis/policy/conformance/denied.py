@@ -26,7 +26,10 @@ _IDENTITIES = "NET-POL-016"
 
 
 def not_overruled(denied: Iterable[DeniedConnection], probes: Iterable[ObservedFlow]) -> list[DeniedConnection]:
-    """Return the connections that policy is predicted to deny, except those that a probe made all the same."""
+    """Return the connections that policy is predicted to deny, except those that a probe made all the same.
+
+    A probe with a test pod does not count for a real pod.
+    """
     passed = grouped(
         (_probed_case(probe), probe) for probe in probes if probe.direct and probe.result is FlowResult.PASSED
     )

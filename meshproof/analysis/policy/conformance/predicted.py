@@ -146,12 +146,15 @@ class PolicyPredictor:
         return frozenset(gap.region for gap in self._policies.gaps_in("objects", "endpoints", "namespaces"))
 
     def _endpoint(self, participant: Participant) -> Endpoint:
-        """Return the policy endpoint of a probe's source or target. A DNS ClusterIP resolves to one of its pods."""
+        """Return a participant's policy endpoint. A DNS ClusterIP, which clusters may share, becomes a backend pod."""
         dns = self._dns.get(participant.region) if participant.kind is PeerKind.DNS else None
         return dns or self._by_address[participant.address]
 
     def _backends(self, participant: Participant, port: int) -> Iterator[tuple[Endpoint, int]]:
-        """Yield each (endpoint, port) that a probe may reach after DNAT: its target, or the possible API servers."""
+        """Yield each (endpoint, port) that a probe may reach after DNAT: its target, or the possible API servers.
+
+        An API server may run on a node or outside the cluster.
+        """
         end = self._endpoint(participant)
         if participant.kind is not PeerKind.API_SERVER:
             yield end, port
@@ -295,7 +298,10 @@ class PolicyPredictor:
         return self._reduced[region, paths]
 
     def allowing_setting(self, flow: ObservedFlow) -> Setting | None:
-        """Return the rule that allows a flow at the database pod; None for a default, or between database pods."""
+        """Return the rule that allows a flow at the database pod; None for a default, or between database pods.
+
+        Between database pods, either end can be the wrong one.
+        """
         decision = self.decide(flow)
         if decision is None or not decision.allowed or flow.between(DATABASE, DATABASE):
             return None
@@ -390,7 +396,10 @@ class PolicyPredictor:
         return ""
 
     def _listing_advice(self, flow: ObservedFlow) -> str:
-        """Return advice on how to keep a policy's list of pod addresses complete, given a flow whose pod it omits."""
+        """Return advice on how to keep a policy's list of pod addresses complete, given a flow whose pod it omits.
+
+        The controller of such a list may know only a cluster's first pod CIDR.
+        """
         further = [cidr for region in self.plan.regions for cidr in region.pod_cidrs[1:]]
         for cidr, end in product(further, (flow.source, flow.target)):
             if end.kind is PeerKind.ROLE and end.address in cidr:

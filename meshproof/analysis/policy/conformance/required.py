@@ -38,7 +38,7 @@ class Peers:
 
     Attributes:
         description: such as "database pods of us-east-1".
-        kind: MEMBER for real pods, ROLE for those that a role or a region could have, DNS or OUTSIDE.
+        kind: MEMBER for real pods, ROLE for hypothetical pods, DNS for resolvers, OUTSIDE for external hosts.
     """
 
     description: str
@@ -73,8 +73,10 @@ class DeniedConnection:
 class RequiredConnections:
     """Finds, without probes, the connections that the database or a declared flow needs and that policy denies.
 
+    It evaluates real pods. A region without clients is given hypothetical ones.
+
     Attributes:
-        snapshot: the policies and all these pods.
+        snapshot: the policies, with the real and the hypothetical pods.
     """
 
     def __init__(self, plan: Plan, policies: Policies) -> None:
@@ -145,7 +147,10 @@ class RequiredConnections:
     def denial(
         self, source: Peers, target: Peers, port: int, protocol: Protocol = Protocol.TCP, family: int = 4
     ) -> Denial | None:
-        """Return the first denial if policy denies the port between all source and target endpoints; otherwise None."""
+        """Return the first denial if policy denies the port between all source and target endpoints; otherwise None.
+
+        The policies that would apply to a hypothetical pod are ignored.
+        """
         ends = {Direction.EGRESS: source, Direction.INGRESS: target}
         directions = [direction for direction, end in ends.items() if end.kind is not PeerKind.ROLE]
         first = None
@@ -226,7 +231,10 @@ class RequiredConnections:
         return [role for role in self._intent.roles if role.name != DATABASE]
 
     def _workloads(self, role: PolicyRole, region: str) -> list[Peers]:
-        """Return a role's pods in a region, grouped by workload, or as one group if the role is a whole namespace."""
+        """Return a role's pods in a region, grouped by workload, or as one group if the role is a whole namespace.
+
+        Policy need not admit all the pods of such a namespace.
+        """
         if role.name == DATABASE:
             return self.database(region)
         others = (pod for pod in self._policies.endpoints if pod.region == region and pod not in self._members)
@@ -269,7 +277,7 @@ class RequiredConnections:
         return backends
 
     def _dns_denial(self, source: Peers, resolvers: Peers, port: int, protocol: Protocol) -> Denial | None:
-        """Return the denial of DNS queries to all `resolvers` or, if none is known, to every peer; or None."""
+        """Return the denial of DNS queries to all `resolvers` or, if unknown (Cloud DNS), to every peer; or None."""
         if resolvers.endpoints:
             return self.denial(source, resolvers, port, protocol)
         example = Flow(source.endpoints[0], _host(self.plan.region(source.region).dns_address), protocol, port)
@@ -317,7 +325,7 @@ class RequiredConnections:
             )
 
     def _free_addresses(self, region: str) -> Iterator[IPv4Address]:
-        """Yield unused pod addresses of a region, those nearest to a database pod first."""
+        """Yield a region's unused pod addresses, nearest to a database pod first: an estimated CIDR can be too wide."""
         cidrs = self.plan.region(region).pod_cidrs
         start = next((pods.endpoints[0].address for pods in self.database(region)), cidrs[0][0])
         taken = {*self._policies.transient, *(pod.address for pod in self._policies.endpoints)}
@@ -326,7 +334,10 @@ class RequiredConnections:
                 yield address
 
     def _with_new_clients(self, snapshot: PolicySnapshot) -> PolicySnapshot:
-        """Return the snapshot with hypothetical clients added, and non-database pods on their role's address lists."""
+        """Return the snapshot with hypothetical clients added, and non-database pods on their role's address lists.
+
+        The real lists can lag behind the pods.
+        """
         new = [self.new_clients(region) for region in self._regions]
         groups = list(new)
         for role, region in product(self._other_roles(), self._regions):
@@ -358,7 +369,7 @@ def _pods_of(role: str, region: str, pods: Iterable[Endpoint]) -> Peers:
 
 
 def _replica_of(peers: Peers) -> Peers:
-    """Return copies of the pods without a node, with which traffic between two replicas can be evaluated."""
+    """Return copies of the pods without a node, to stand for a second replica: policy ignores a pod's own traffic."""
     return replace(peers, endpoints=tuple(replace(pod, node="") for pod in peers.endpoints))
 
 

@@ -166,7 +166,7 @@ def _summarize(policy: Policy, snapshot: PolicySnapshot, dead: Collection[tuple[
 
 
 def _selects_pods(spec: ParsedSpec) -> bool:
-    """Return whether a spec can select pods, and not only Cilium's health or ingress endpoints."""
+    """Return whether a spec can select pods, not just Cilium's health or ingress endpoints, which query no DNS."""
     required = {term.key for term in spec.subject if term.operator in (LabelOperator.IN, LabelOperator.EXISTS)}
     return not find_conflict(spec.subject) and required.isdisjoint({f"{RESERVED}health", f"{RESERVED}ingress"})
 

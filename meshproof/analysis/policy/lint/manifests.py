@@ -112,7 +112,7 @@ class _RedefiningLoader(yaml.SafeLoader):
 
 
 def _documents(text: str) -> Iterator[yaml.Node]:
-    """Yield the node tree of each YAML document in a text, parsed by libyaml or, where that fails, in Python."""
+    """Yield each YAML document's node tree, from the faster libyaml or, once that rejects a document, from Python."""
     done = 0
     try:
         for node in yaml.compose_all(text, _LOADER):
@@ -177,7 +177,10 @@ class InventoryError(ValueError):
 
 @dataclass(frozen=True)
 class PodInventory:
-    """The pods, and the labels of their namespaces and service accounts, against which manifests are linted."""
+    """The pods, and the labels of their namespaces and service accounts, against which manifests are linted.
+
+    The labels are keyed as in `PolicySnapshot`. The cluster name is "", as it is for manifests.
+    """
 
     endpoints: tuple[Endpoint, ...] = ()
     namespaces: Mapping[tuple[str, str], Mapping[str, str]] = field(default_factory=dict)

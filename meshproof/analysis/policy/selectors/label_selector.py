@@ -98,7 +98,7 @@ def matches(selector: Selector, labels: Mapping[str, str]) -> bool:
 
 
 def find_conflict(selector: Selector) -> str:
-    """Explain why no set of labels can match a selector; return "" if some can."""
+    """Explain why no labels can match a selector, or return "". Keys are independent, so each is checked alone."""
     for key in dict.fromkeys(requirement.key for requirement in selector):
         same_key = [requirement for requirement in selector if requirement.key == key]
         by_operator = {operator: [term for term in same_key if term.operator is operator] for operator in LabelOperator}

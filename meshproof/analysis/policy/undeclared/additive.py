@@ -67,7 +67,10 @@ def cilium_chains(
 
 @dataclass(frozen=True)
 class _Translator:
-    """Translates a pod's Kubernetes or Cilium rules to conditions on flows. CIDRs match only the peers `by_cidr`."""
+    """Translates a pod's Kubernetes or Cilium rules to conditions on flows. CIDRs match only the peers `by_cidr`.
+
+    The peers `external` have no identity.
+    """
 
     snapshot: PolicySnapshot
     pod: Endpoint
@@ -130,7 +133,10 @@ class _Translator:
         }.get(name, Equal(KIND, name))
 
     def _with_visible_label(self, key: str) -> Selector:
-        """Return a condition for the peers whose identity can include a label key, by their cluster's settings."""
+        """Return a condition for the peers whose identity can include a label key, by their cluster's settings.
+
+        A cluster without known settings is taken to be like the local one.
+        """
         identities = identity.Identities(self.snapshot)
         locally = identities.is_visible(key, self.pod.cluster)
         differing = (

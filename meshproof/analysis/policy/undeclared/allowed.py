@@ -64,7 +64,7 @@ def describe_unmodelled(
 
 
 def describe_rejected(snapshot: PolicySnapshot, pod: Endpoint, direction: Direction) -> Iterator[str]:
-    """Describe each policy for a pod that the CNI rejected, and of which an earlier version may still be in force."""
+    """Describe a pod's policies that the CNI rejected. Agents keep the last accepted version, which cannot be read."""
     for policy in snapshot.rejected:
         if policy.cluster == pod.cluster and _may_apply(snapshot, policy, pod, direction):
             yield f"{policy.path} was rejected, and an earlier version may be in force: {policy.rejection}"

@@ -97,7 +97,10 @@ class _Translator:
         )
 
     def _selected_pod(self, side: EntityRule, port: str) -> Iterator[Selector]:
-        """Yield the conditions that a rule's source or destination puts on the pod to which the policy applies."""
+        """Yield the conditions that a rule's source or destination puts on the pod to which the policy applies.
+
+        A pod without an IPv6 address could get any.
+        """
         members, select = self.view.resources_at(self.pod.address), self.view.index.select
         yield constant(side.selector.included is None or members & select(side.selector.included))
         yield constant(side.selector.excluded is None or not members & select(side.selector.excluded))

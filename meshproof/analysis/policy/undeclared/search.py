@@ -59,10 +59,10 @@ class ExcessFlows:
     """The flows of a database pod that one policy rule allows and that `policy.allow` does not declare.
 
     Attributes:
-        pod: the first database pod of its cluster that has them.
+        pod: the first database pod of its cluster that has these flows.
         rule: the rule's path, or `DEFAULT_ALLOW`.
         internal: the peers are database pods too.
-        peer: a description of the witness's peer.
+        peer: a description of the peer in the example flow, `witness`.
     """
 
     pod: Endpoint
@@ -90,7 +90,10 @@ class UndeclaredFlowsGap:
 
 @dataclass(frozen=True)
 class UndeclaredFlows:
-    """The database flows that policies allow beyond `policy.allow`, and the reasons why that list may be inexact."""
+    """The database flows that policies allow beyond `policy.allow`, and the reasons why that list may be inexact.
+
+    If both fields are empty, the policies allow nothing undeclared.
+    """
 
     excess: tuple[ExcessFlows, ...] = ()
     unknown: tuple[UndeclaredFlowsGap, ...] = ()
@@ -107,7 +110,7 @@ def find_undeclared_flows(
     """Return the flows to and from the database that the policies allow beyond `plan.policy`.
 
     Args:
-        plan: its intent must have the role `database`.
+        plan: its `policy` section must have the role `database`.
         snapshot: the policies and existing pods.
         database: the database pods among `snapshot.endpoints`.
         transient: addresses of test pods and terminating pods, which a network set may still list.
@@ -264,7 +267,7 @@ def choose_probe_flow(
 
     Args:
         plan: external hosts are contacted only on the port in `plan.egress`.
-        snapshot: contains all these endpoints.
+        snapshot: the policies, and all the endpoints in the other arguments.
         excess: the flows to confirm.
         test_pod: has the database's labels, and must be subject to the same rule as the database pod.
         vantage_points: pods, nodes and the egress host, in order of preference.
@@ -293,7 +296,7 @@ def choose_probe_flow(
 def labels_to_probe(
     plan: Plan, snapshot: PolicySnapshot, excess: ExcessFlows, namespace: str
 ) -> tuple[str, dict[str, str]] | None:
-    """Return the region and labels with which a new pod can probe the undeclared flows `excess`; or None."""
+    """Return the region and labels with which a new pod (default service account) can probe the flows; or None."""
     keys = selector_keys(excess.flows)
     fixed = {flows.NAMESPACE: namespace, flows.ACCOUNT: "default"}
     absent = [*flows.PORT_NAME.values(), *(key for key in keys if key.startswith(flows.ACCOUNT_LABEL))]

@@ -74,7 +74,7 @@ class PeerClasses:
         self._ipv6_pods = dual_stack_set(region.ipv6_pod_cidr for region in plan.regions if region.ipv6_pod_cidr)
 
     def classes(self, keys: Collection[str], local_region: str) -> Iterator[Selector]:
-        """Yield a condition for each class of possible peers: existing pods, local first, then new pods and hosts."""
+        """Yield a condition for each class of peers. Existing and local pods come first, as the better examples."""
         yield from self.existing(sorted(self.pods, key=lambda pod: pod.cluster != local_region), keys)
         regions = sorted(self._plan.regions, key=lambda region: region.name != local_region)
         yield from (all_of(self.hypothetical(region.name, keys), flows.IPV4) for region in regions)
@@ -152,7 +152,7 @@ class Witness:
     """One concrete example of a set of flows between a pod and a peer.
 
     Attributes:
-        peer: the peer's attributes (see `flows`) that the flow depends on.
+        peer: the peer's attributes that the flow depends on, such as its cluster, namespace and labels.
         protocol: IANA number.
         port: the destination port; meaningless for protocols without ports.
         source_port: 0 if unrestricted.

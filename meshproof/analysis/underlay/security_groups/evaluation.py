@@ -166,7 +166,10 @@ def _first_match(rules: Sequence[SecurityRule], traffic: FlowSet) -> Iterator[Ru
 
 
 def expected_instances(region: RegionPlan, inventory: Inventory) -> int:
-    """Return how many cloud instances a region must have: its planned `node_count`, less the absent nodes."""
+    """Return how many cloud instances a region must have: its planned `node_count`, less the absent nodes.
+
+    The instances of absent nodes may be gone.
+    """
     present = sum(node.region == region.name for node in inventory.running_nodes)
     if present and not region.max_node_count:  # the cluster may have shrunk
         return min(region.node_count, present)
@@ -220,7 +223,10 @@ def tunnel_ingress(plan: Plan) -> list[RequiredIngress]:
 
 
 def encryption_ingress(plan: Plan) -> list[RequiredIngress]:
-    """Return the traffic that each region must admit from all node CIDRs: WireGuard, or else ESP and any tunnel."""
+    """Return the traffic that each region must admit from all node CIDRs: WireGuard, or else ESP and any tunnel.
+
+    The tunnel is needed because Cilium before 1.18 sends ESP inside it.
+    """
     nodes, port = plan.node_cidrs, plan.wireguard_port
     if plan.cni_settings.encryption is Encryption.WIREGUARD:
         return [RequiredIngress(region.name, "WireGuard", flows(nodes, UDP, (port, port))) for region in plan.regions]
@@ -306,7 +312,10 @@ def _rule_names(decisions: Iterable[RuleDecision]) -> str:
 
 
 def _denial_cause(attached: AttachedGroups, ingress: RequiredIngress, denied: Sequence[RuleDecision]) -> str | None:
-    """Name the likely security group mistake that denies required traffic, such as a narrow source; or None."""
+    """Name the likely security group mistake that denies required traffic, such as a narrow source; or None.
+
+    The others are port 4 instead of IP protocol 4, another tunnel's port, and a deny rule.
+    """
     allowing = [rule for rule in attached.rules if rule.allow]
     kinds = {(box.protocols[0], box.details) for box in ingress.flows.boxes}
     for rule in allowing:
