@@ -3,10 +3,11 @@
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from threading import Event
+from unittest.mock import Mock
 
 import pytest
 
-from meshproof.fixtures.database_state import present_state
+from meshproof.fixtures.database_state import present_state, read_database_again
 from meshproof.gathering.last_reading import TIMEOUT, LastReader, latest_reading, store_last_reading
 from meshproof.model.availability import State
 from meshproof.model.catalogue import load_catalogue
@@ -139,6 +140,46 @@ def test_a_first_reading_that_stands_is_not_replaced(run, scenario):
     store(run, database=scenario.read_status())
     store_last_reading(run, lambda: None, within=TIMEOUT, cancel=pytest.fail)
     assert latest_reading(run, scenario.plan).database
+
+
+@pytest.fixture
+def read_again(run, scenario, monkeypatch):
+    """Return the latest reading after the end of a failed run."""
+    module = "meshproof.fixtures.database_state"
+    monkeypatch.setattr(f"{module}.list_pods", lambda _: scenario.list_pods())
+    monkeypatch.setattr(f"{module}.database_readiness.read_status", lambda *_, **__: scenario.read_status())
+
+    def read_again(*, may_wait=True, denial=""):
+        fleet, source = Fleet(scenario.plan, "attach", (), frozenset()), Mock(probe_denial=lambda *_: denial)
+        read_database_again(run, fleet, source, has_failed=True, may_wait=may_wait)
+        return latest_reading(run, scenario.plan)
+
+    return read_again
+
+
+@pytest.mark.parametrize(
+    ("options", "failure"),
+    [
+        ({}, ""),
+        ({"may_wait": False}, "it could not be read again (the run was interrupted)"),
+        ({"denial": "a policy blocks the probes"}, "it could not be read again (a policy blocks the probes)"),
+    ],
+)
+def test_a_failed_run_reads_again_or_says_why_not(run, scenario, read_again, options, failure):
+    assert read_again(**options) is None
+    first = scenario.read_status()
+    store(run, database=first)
+    scenario.drain(3)
+    last = read_again(**options)
+    assert last.failure == failure
+    assert last.database is None if failure else last.database.nodes != first.nodes
+
+
+def test_the_last_reading_may_take_longer_than_a_query(run, scenario, read_again, monkeypatch):
+    monkeypatch.setattr("meshproof.fixtures.database_state.store_last_reading", store_reading := Mock())
+    store(run, database=scenario.read_status())
+    read_again()
+    assert store_reading.call_args.kwargs["within"] == TIMEOUT + scenario.plan.database.query_timeout
 
 
 @pytest.mark.parametrize("unread", [{"health": ()}, {"gateways": ()}])

@@ -11,13 +11,13 @@ from meshproof.model.layer import Layer
 from meshproof.model.subjects import LinkRef, NodeRef, PathRef, RegionRef
 from meshproof.model.verdict import Finding, Outcome, conclude
 from meshproof.reporting.aggregation import CheckResult, RequirementResult
-from meshproof.reporting.answers import answer_questions
+from meshproof.reporting.answers import _lower_first, answer_questions
 from meshproof.reporting.database_state import PresentState
 from meshproof.reporting.model import Answer
 from meshproof.reporting.places import describe_partition
 from meshproof.storage.facts import facts_file, read_facts
 from tests.unit.reporting.html_samples import PLAN, RECORDINGS
-from tests.unit.reporting.test_answers import CATALOGUE, answer, results, row
+from tests.unit.reporting.test_answers import CATALOGUE, QUESTIONS, answer, results, row
 
 EAST, OHIO, WEST = (RegionRef(region.name) for region in PLAN.regions)
 NODE = NodeRef(EAST, "n1")
@@ -99,6 +99,39 @@ def test_survival_says_whether_the_stand_in_works(lost, synchronous, word, patte
     found = answer_questions(run, PLAN, database=PresentState(DatabaseState(PLAN, facts)))[4]
     assert found.answer is word
     pytest.LineMatcher([found.text]).fnmatch_lines([pattern])
+
+
+@pytest.mark.parametrize(
+    ("has_quorum", "outcome", "word"),
+    [
+        (True, Outcome.MET, Answer.PARTLY),
+        (True, Outcome.NOT_TESTED, Answer.PARTLY),
+        (True, Outcome.VIOLATED, Answer.NO),
+        (None, Outcome.MET, Answer.PARTLY),
+        (None, Outcome.NOT_TESTED, Answer.NOT_TESTED),
+        (None, Outcome.VIOLATED, Answer.NO),
+    ],
+)
+def test_a_quorum_during_an_incident_is_a_part_of_the_answer(has_quorum, outcome, word):
+    facts = read_facts(facts_file(RECORDINGS / "aws-calico/facts", "database"), Database)
+    nodes = tuple(node for node in facts.nodes if node.role is not NodeRole.REPLICA)
+    state = DatabaseState(PLAN, replace(facts, nodes=nodes, synchronous=has_quorum))
+    run = results(*(row(identifier, outcome) for identifier in QUESTIONS["survival"].essential))
+    assert state.quorum.holds is has_quorum
+    assert answer_questions(run, PLAN, database=PresentState(state))[4].answer is word
+
+
+@pytest.mark.parametrize(
+    ("sentence", "clause"),
+    [
+        ("All nodes use BGP", "all nodes use BGP"),
+        ("A DNS pod is down", "a DNS pod is down"),
+        ("DNS works", "DNS works"),
+        ("IPs overlap", "IPs overlap"),
+    ],
+)
+def test_only_an_abbreviation_keeps_its_capital_in_a_clause(sentence, clause):
+    assert _lower_first(sentence) == clause
 
 
 @pytest.mark.parametrize(("failure", "has_step"), [("", True), ("it could not be read again", False)])

@@ -379,6 +379,10 @@ def test_the_status_can_be_read_without_a_listing_of_the_ranges():
     assert not any("RANGES" in text for text in scenario.cluster.executed)
 
 
+def test_the_round_trip_of_a_link_is_in_seconds():
+    assert {link.round_trip for link in after().read_status().links} == {0.021}
+
+
 def test_no_region_is_named_if_no_member_is_live():
     scenario = after()
     facts = scenario.read_status()
