@@ -1,6 +1,7 @@
 """The table of Kubernetes releases, and what `meshproof provision plan` says about a release."""
 
 from datetime import date, datetime
+from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -11,7 +12,7 @@ from meshproof.cli.commands import provision
 from meshproof.cli.main import main
 from meshproof.provision.addons import calico, cilium
 from meshproof.provision.cluster_spec import ClusterSpec
-from meshproof.provision.releases import VENDOR_TESTED, end_of_life_warning, release_of
+from meshproof.provision.releases import RELEASES, VENDOR_TESTED, end_of_life_warning, release_of
 
 SAMPLES = Path(__file__).resolve().parents[3] / "examples/environments"
 
@@ -36,6 +37,12 @@ def plan(tmp_path, monkeypatch, capsys):
 def test_vendors_test_the_pinned_charts_on_the_default_release():
     for chart in (calico.CHART, cilium.CHART):
         assert release_of(ClusterSpec.version).name in VENDOR_TESTED[f"{chart.release} {chart.version}"]
+
+
+def test_each_release_ends_about_four_months_after_the_previous():
+    for older, newer in pairwise(RELEASES):
+        assert int(newer.name.removeprefix("1.")) == int(older.name.removeprefix("1.")) + 1
+        assert 100 <= (newer.end_of_life - older.end_of_life).days <= 140, newer.name
 
 
 def test_release_is_supported_on_its_last_day():
