@@ -1,11 +1,13 @@
 """The run waits for a database that may recover, and then decides once whether it is degraded."""
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
+from meshproof.analysis.formation.members import planned_members
 from meshproof.gathering import database_readiness
 from meshproof.gathering.database_readiness import settle, wait_for_replication
 from meshproof.model.changes import ClusterChange, Dependency, Observation
@@ -183,6 +185,28 @@ def test_a_pod_that_terminates_is_waited_out_while_it_is_still_ready(decide, mon
     monkeypatch.setattr(database_readiness, "STALL_TIMEOUT", timedelta(hours=1))
     listings = iter([[pod(deletionTimestamp=NOW.isoformat())]] * 5)
     assert (decide([""], listings), list(listings)) == ((HEALTHY, 1), [])
+
+
+@pytest.mark.parametrize("provider", ["attach", "lab"])
+@pytest.mark.parametrize(
+    ("fields", "text", "lasts_in", "is_down"),
+    [
+        ({"node": "dead"}, "is on a node that is not Ready", {"attach", "lab"}, True),
+        ({"state": NO_IMAGE}, "cannot pull its image", {"attach"}, True),
+        ({"state": RUNNING}, "is running, but not Ready", {"attach"}, False),
+        ({"state": RUNNING, "age_s": 5}, "is running, but not Ready", set(), False),
+        ({"deletionTimestamp": NOW.isoformat()}, "", set(), True),
+    ],
+)
+def test_a_missing_pod_does_not_hide_a_later_absence(monkeypatch, provider, fields, text, lasts_in, is_down):
+    plan = replace(PLAN, database=replace(PLAN.database, replicas=2))
+    second = planned_members(plan)[1]
+    monkeypatch.setattr(workloads, "list_database_pods", lambda *_: [pod(name=second.pod, **fields)])
+    mesh = SimpleNamespace(fleet=Fleet(plan, provider, (), frozenset()), created=NOW)
+    missing, later = database_readiness._absent_pods(mesh, Mock(region=EAST, items=lambda _: NODES))
+    assert (missing.is_lasting, missing.is_down) == (provider == "attach", True)
+    assert later.text.startswith(f"{second} {text}")
+    assert (later.is_lasting, later.is_down) == (provider in lasts_in, is_down)
 
 
 def test_an_unreachable_cluster_is_not_waited_for(decide):
