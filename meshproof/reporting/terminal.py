@@ -368,16 +368,12 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
         yield _Field("  setup step", [cause.step.value], None, _Priority.HIGH)
     yield _Field("  traced", [compliance.traced(cause)], None, _Priority.HIGH)
     yield _advice(cause, _Priority.ALWAYS)
-    # Unlike a command to confirm, another run is not read-only: it can inject an outage.
-    if cause.confirm:
-        commands = cause.confirm.splitlines()
-        fits_two_rows = len(commands) == 1 and len(commands[0]) < 2 * SCREEN_COLUMNS - _INDENT
-        if fits_two_rows:  # without a fix, it is a part of the next check
-            yield _Field("  confirm", commands, 0, _Priority.NORMAL if cause.fix else _Priority.ALWAYS)
-        elif not cause.fix:
-            yield _Field("  confirm", commands, 0, _Priority.NORMAL)
-    elif row.repeat:
-        yield _Field("  run again", [row.repeat], 0, _Priority.NORMAL)
+    commands = cause.confirm.splitlines()
+    fits_two_rows = len(commands) == 1 and len(commands[0]) < 2 * SCREEN_COLUMNS - _INDENT
+    if fits_two_rows:  # without a fix, it is a part of the next check
+        yield _Field("  confirm", commands, 0, _Priority.NORMAL if cause.fix else _Priority.ALWAYS)
+    elif not cause.fix:
+        yield _Field("  confirm", commands, 0, _Priority.NORMAL)
 
 
 def _advice(cause: RootCauseEntry, priority: _Priority) -> _Field:

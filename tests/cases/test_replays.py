@@ -15,9 +15,9 @@ EXIT_CODES = {
 
 
 def result_of(report):
-    """Return the verdicts, the causes, and the screen without its first line and its commands for another run."""
+    """Return the verdicts, the causes, and the screen without its first line and the path of the report."""
     verdicts = {row["id"]: row["verdict"] for row in report["requirements"] if row["verdict"] in ("met", "violated")}
-    screen = [line for line in report["screen"][1:] if not line.startswith(("Report ", "  run again "))]
+    screen = [line for line in report["screen"][1:] if not line.startswith("Report ")]
     return verdicts, report["root_cause"], report["other_causes"], screen
 
 

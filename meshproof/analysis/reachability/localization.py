@@ -167,7 +167,7 @@ def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Fi
                 f"at most {limit:.2%} failures",
             )
             if len(clients) == sum(sample.target == target for sample in group) > 1:
-                cause = "it, or one of its backends, is faulty or cannot reach its upstream"
+                cause = "that server, or one of its backends, is faulty or cannot reach its upstream"
                 advice = NextCheck("Read the logs of the pods behind this address, and check their nodes' filters.")
                 subject = ObjectRef(region, target)
                 observed = _describe(clients[0], target="it")

@@ -219,7 +219,7 @@ def test_a_run_that_passes_has_no_root_cause_and_nothing_to_rerun(tmp_path):
     lines = format_summary(compliance, "report", "meshproof run prod.yaml --rerun-failed", 120, plain)
     assert compliance.summary.endswith("requirements met, 1 advisory; verified a lab, not your clusters")
     assert "Advisory      NET-ROUTE-004: one route reflector" in lines
-    assert [line for line in lines if line.startswith(("Root cause", "Rerun", "  run again"))] == []
+    assert [line for line in lines if line.startswith(("Root cause", "Rerun"))] == []
 
 
 @pytest.mark.parametrize("field", ["observed", "text", "remedy"])
