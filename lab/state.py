@@ -82,7 +82,7 @@ class Lab:
 
 
 def children_of(process: Process) -> tuple[Process, ...]:
-    """Return the child processes of a process; () if it has exited."""
+    """Return a process's children, without scanning the whole process table as psutil would; () if it has exited."""
     if process.alive:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             text = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text()

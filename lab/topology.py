@@ -476,7 +476,7 @@ def aws_calico(
 
     Args:
         name: the name of the lab and its environment.
-        regions: 2 to 8.
+        regions: the number of regions; 2 to 8.
         nodes: per region, including the control plane; 2 to 8.
         pods: sample pods per node; 0 to 50.
         database: whether to run the database.
@@ -549,7 +549,10 @@ def kubeadm_operator(name: str, **options: Any) -> LabTopology:
 
 
 def with_real_cni(topology: LabTopology) -> LabTopology:
-    """Return the topology with the real Calico or Cilium instead of its stand-in. Calico then uses network sets."""
+    """Return the topology with the real Calico or Cilium instead of its stand-in. Calico then uses network sets.
+
+    Open-source Calico has no federation.
+    """
     return replace(_with_network_sets(topology) if topology.cni is Cni.CALICO_BGP else topology, real_cni=True)
 
 
@@ -651,7 +654,10 @@ def _native_region(aws: LabRegion) -> LabRegion:
 
 
 def _operator_region(base: LabRegion) -> LabRegion:
-    """Return the region with its own cluster domain, and with its nodes spread over three subnets."""
+    """Return the region with its own cluster domain, and with its nodes spread over three subnets.
+
+    With two nodes per region, each of three regions leaves a different subnet empty.
+    """
     subnets = tuple(IPv4Network(f"10.{base.index}.{zone}.0/24") for zone in (1, 2, 3))
     plan = replace(base.plan, node_cidrs=subnets, cluster_domain=f"cluster.{base.name}")
     nodes = (

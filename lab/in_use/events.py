@@ -161,7 +161,8 @@ def random_events(admin: RunningLabAdmin, seed: str) -> Iterator[list[str]]:
         A growing list with the line "TIME seed SEED +SECONDS s REGION: WHAT" for each event. `LOG` gets the same lines.
 
     Raises:
-        FaultError: the lab's CNI is not simulated, or an API server is down at the start or stays down at the end.
+        FaultError: the lab has no simulated Calico or Cilium, or an API server is down at the start or stays down at
+            the end.
     """
     require_simulated_cni(admin.topology)
     runner = _EventRunner(admin, seed)

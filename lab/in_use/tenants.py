@@ -30,7 +30,10 @@ _PORT = 8080
 
 
 def add_tenants(admin: RunningLabAdmin) -> None:
-    """Add other teams' workloads and policies, and a default deny, to every region; wait until the lab is healthy."""
+    """Add other teams' workloads and policies, and a default deny, to every region; wait until the lab is healthy.
+
+    Idempotent. Raises FaultError.
+    """
     _kubectl(admin, "apply", "--server-side", "--force-conflicts", "--validate=false")
     admin.wait_healthy(SETTLE_TIMEOUT)
 

@@ -23,7 +23,7 @@ _EXITED = "ZX"
 
 
 def processes(prefixes: Sequence[str]) -> dict[int, str]:
-    """Return {PID: state letter} in the netns whose names have a prefix, without zombies and pause processes."""
+    """Return {PID: state letter} for each netns named with one of `prefixes`, except zombies and pause processes."""
     namespaces = {
         (entry.stat().st_dev, entry.stat().st_ino)
         for entry in NETNS_DIR.iterdir()
@@ -54,7 +54,10 @@ def _processes_in(namespaces: set[tuple[int, int]]) -> Iterator[tuple[int, str]]
 
 
 def _is_pause(status: dict[str, str]) -> bool:
-    """Return whether the fields of /proc/PID/status are those of a pod's pause process: catatonit as PID 1."""
+    """Return whether the fields of /proc/PID/status are those of a pod's pause process: catatonit as PID 1.
+
+    Every container has a PID 1, so the name is checked too.
+    """
     return status["NSpid"].split()[-1] == "1" and status["Name"].strip() == "catatonit"
 
 

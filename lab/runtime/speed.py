@@ -28,7 +28,10 @@ def host_slowdown() -> float:
 
 
 def time_rounds() -> list[float]:
-    """Time several rounds of compressing 1 MB on two cores at once, and return each one's wall-clock seconds."""
+    """Time several rounds of compressing 1 MB on two cores at once, and return each one's wall-clock seconds.
+
+    The wall clock also counts the time that the hypervisor steals.
+    """
     data = " ".join(str(number * number) for number in range(100_000)).encode()
     seconds = []
     with ThreadPoolExecutor(_CORES) as pool:
@@ -40,6 +43,9 @@ def time_rounds() -> list[float]:
 
 
 def slowdown_of(seconds: list[float]) -> float:
-    """Return the median of `seconds` divided by `REFERENCE_S`, in steps of 0.5 from 1 to `MAX_SLOWDOWN`."""
+    """Return the median of `seconds` divided by `REFERENCE_S`, in steps of 0.5 from 1 to `MAX_SLOWDOWN`.
+
+    The steps give the runs on one host the same budgets.
+    """
     factor = round(2 * median(seconds) / REFERENCE_S) / 2
     return min(max(1.0, factor), MAX_SLOWDOWN)

@@ -222,7 +222,7 @@ class Bench:
             yield self.after, bench_mesh.measure_faults(mesh)
 
     def init(self) -> Measurements:
-        """Time `meshproof init` on a simulated mesh of `SCALE_NODES` nodes per region. All samples share the mesh."""
+        """Time `meshproof init` on one simulated mesh of `SCALE_NODES` nodes per region, too many for agents."""
         trees = list(self._trees())
         with bench_mesh.large_mesh(SCALE_NODES) as mesh:
             for checkout, samples in trees * self.runs:

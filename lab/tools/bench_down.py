@@ -80,7 +80,10 @@ def measure_down(trees: Sequence[Checkout], lab: str, runs: int) -> Iterator[tup
 
 
 def down_ratios(before: dict[str, list[float]], after: dict[str, list[float]]) -> dict[str, float]:
-    """Return ratios of median run times by metric name: mostly working tree (`after`) to baseline (`before`)."""
+    """Return ratios of median run times by metric name: mostly working tree (`after`) to baseline (`before`).
+
+    Both hold samples of `measure_down`. `before` is empty without a baseline.
+    """
     pairs = {
         "down_healthy_share": (after["down_healthy_s"], before.get("down_healthy_s")),
         "down_port_share": (after["down_port_s"], before.get("down_port_s")),
@@ -94,7 +97,10 @@ def down_ratios(before: dict[str, list[float]], after: dict[str, list[float]]) -
 
 @dataclass(frozen=True)
 class _PreventEvictions:
-    """A fault step that keeps pods on a node that is not Ready, by removing their `tolerationSeconds`."""
+    """A fault step that keeps pods on a node that is not Ready, by removing their `tolerationSeconds`.
+
+    They would otherwise be evicted after five minutes, and later samples would find them elsewhere.
+    """
 
     node: LabNode
 

@@ -65,7 +65,10 @@ def _pod(team: str, app: str, replica: int, address: IPv4Address) -> KubeObject:
 
 
 def add_tenants(recording: Path, copy: Path, pods: int) -> None:
-    """Copy a recording, and add `pods` unrelated pods per region, with their objects, to its policy facts."""
+    """Copy a recording, and add `pods` unrelated pods per region, with their objects, to its policy facts.
+
+    The recording may be from any version of meshproof, so that each version can replay its own.
+    """
     shutil.copytree(recording, copy, ignore=shutil.ignore_patterns("manifest.json"))
     text = "".join(gzip.decompress(path.read_bytes()).decode() for path in recording.glob("facts/*.gz"))
     used = set(text.replace("/", '"').split('"'))

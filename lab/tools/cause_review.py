@@ -120,7 +120,10 @@ def run_script(command: str, parts: int = 1) -> CommandOutput:
 
 
 def judge_confirm(with_fault: CommandOutput | None, without_fault: CommandOutput | None) -> str:
-    """Return `SHOWS_FAULT` if a command's two outputs differ, else `SAME_RESULT`; `OUTSIDE_LAB` if one is None."""
+    """Return `SHOWS_FAULT` if a command's two outputs differ, else `SAME_RESULT`; `OUTSIDE_LAB` if one is None.
+
+    Both are results of `run_confirm`. Differences in times, counters and line order do not count.
+    """
     if with_fault is None or without_fault is None:
         return OUTSIDE_LAB
     return SHOWS_FAULT if stable_difference(without_fault, with_fault) else SAME_RESULT

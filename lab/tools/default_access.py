@@ -32,10 +32,10 @@ def default_access(
     """Run `init`, `rbac --apply` and `kubeconfig` on a lab, and yield the files; restore its own roles at the exit.
 
     Args:
-        admin: of a lab with a database.
+        admin: administrative access to a lab with a database. The commands replace that lab's own roles.
         folder: receives the files. The caller removes it.
         python: the interpreter that runs the commands.
-        root: their source tree.
+        root: the source tree from which the commands run.
 
     Raises:
         FaultError: the lab has no database, or a command failed.

@@ -63,7 +63,7 @@ class Result:
         name: REGION.FAILURE, or two of them joined by "+".
         slowdown: the duration of the run, divided by that of a run without a failure.
         named: the failures that the report names.
-        broken: the properties that do not hold, or the error of the trial.
+        broken: how the report misjudges the failures (from `broken_properties`), or the error of the trial.
         confirms: the result of `judge_confirm` for each command that the report printed.
     """
 
@@ -85,7 +85,7 @@ def draw(names: Sequence[str], exits: Mapping[str, int | None], options: argpars
     """Draw failures at random, and return the name of each trial: REGION.FAILURE, or two of them joined by "+".
 
     Args:
-        names: REGION.FAILURE of all that the lab can have.
+        names: every failure that the lab supports, as REGION.FAILURE.
         exits: the exit code of each failure that has been tried alone, by its name without the region.
         options: with `pairs`, a trial has two failures in different regions. Each has failed the gate alone.
     """

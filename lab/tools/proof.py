@@ -129,7 +129,7 @@ class ProofRecord:
         """Load the earlier trials and the baseline from the folder's `proof.json`, if it exists.
 
         Raises:
-            ValueError: they are malformed, or have another scope, so that continuing would overwrite them.
+            ValueError: the trials are malformed, or have another scope, so that continuing would overwrite them.
         """
         if (path := self.folder / "proof.json").exists():
             trials, self.baseline = read_proof(path)

@@ -25,7 +25,10 @@ _OPENS_PORTS = re.compile(r"delete-(\w*networkpolicies|daemonsets-(calico|cilium
 
 @dataclass(frozen=True)
 class Trial:
-    """A run during planted failures, with its report and the lab's health as measured before and after it."""
+    """A run during planted failures, with its report and the lab's health as measured before and after it.
+
+    The report is judged only by what both measurements agree on.
+    """
 
     failures: Sequence[Failure]
     before: LabHealth

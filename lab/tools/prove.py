@@ -147,7 +147,10 @@ class SuiteRun:
         }
 
     def violations(self, requirement: str) -> list[Finding]:
-        """Return a requirement's violations that are not waived, read from the verdict.json files of the run."""
+        """Return a requirement's violations that are not waived, read from the verdict.json files of the run.
+
+        Only those files distinguish violations from gaps.
+        """
         paths = (evidence["path"] for row in self.rows if row["id"] == requirement for evidence in row["evidence"])
         files = (self.folder / path for path in paths if path.endswith("/verdict.json"))
         measured = (from_json(Verdict, file.read_bytes()) for file in files)
@@ -189,7 +192,7 @@ class SuiteRun:
 
     @property
     def blocking_causes(self) -> list[dict[str, Any]]:
-        """The report's causes that fail the gate, themselves or by their effects."""
+        """The report's causes that fail the gate, themselves or by their effects. A healthy lab has advisories too."""
         return [cause for cause in self.causes if self.blocking.keys() & {cause["requirement"], *cause["explains"]}]
 
     @property
@@ -245,7 +248,7 @@ class TrialLab:
         """Wait for the lab's database, if it has one.
 
         Args:
-            name: as in `meshproof lab list`.
+            name: the lab's name, as in `meshproof lab list`.
             scratch: a directory for the runs' output, which the caller removes.
             evidence: where to keep the output of unexpected results; by default in `scratch`.
             narrow: whether a trial runs only the checks of its fault's requirement.
@@ -547,7 +550,7 @@ class TrialLab:
         return (*plugin, *(f"--follows={requirement}" for requirement in sorted(fault.follows)), *ports, *without)
 
     def save_evidence(self, run: SuiteRun, name: str, requirements: Iterable[str]) -> Path:
-        """Copy a run's output and the lab's logs to the evidence directory `name`, and return that directory."""
+        """Save a run's output and the lab's logs, as the result may not recur; return the evidence directory `name`."""
         directory = self._evidence / self.profile / name
         shutil.rmtree(directory, ignore_errors=True)
         shutil.copytree(run.folder, directory, ignore=shutil.ignore_patterns("fleet.json", "environment", ".*"))

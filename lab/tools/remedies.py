@@ -27,7 +27,10 @@ _SCRIPT_TIMEOUTS = 5
 
 @dataclass(frozen=True)
 class RunPrinted:
-    """A fault step that runs a report's fix script. Healing deletes the objects that the script created."""
+    """A fault step that runs a report's fix script. Healing deletes the objects that the script created.
+
+    The fault's own steps restore the objects that the script changed.
+    """
 
     script: str
 
@@ -72,9 +75,9 @@ def describe_trial(
 
     Args:
         fault: what was planted.
-        cause: as in compliance.json.
-        with_fault: the result of its `confirm` before the script.
-        exit_code: that of the run after the script.
+        cause: the entry of `causes` in compliance.json that has the script.
+        with_fault: the output of the cause's `confirm` command before the script ran.
+        exit_code: the exit code of the meshproof run after the script.
     """
     shows_fault = None
     if with_fault:

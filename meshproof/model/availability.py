@@ -68,7 +68,7 @@ class Problem:
     """A state, with the `reason` and `message` of the condition, container state or event that shows it.
 
     `since` is a time in RFC 3339, or "" if Kubernetes records none. `container` is the one that has exited, if any,
-    with `exit_code`. The text completes a sentence about the object.
+    with `exit_code`. `str()` of a problem completes a sentence about the object.
     """
 
     state: State
@@ -80,7 +80,10 @@ class Problem:
 
     @property
     def quotation(self) -> str:
-        """The message, in quotation marks unless it is about an exited container; "" if there is none."""
+        """The message, in quotation marks unless it is about an exited container; "" if there is none.
+
+        It is untrusted text: whoever can create an Event chooses the words.
+        """
         return quoted(self.message) if self.message and not self.container else self.message
 
     def __str__(self) -> str:
@@ -96,7 +99,7 @@ class Down:
     Attributes:
         kind: "pod", "Deployment", "DaemonSet" or "StatefulSet".
         workload: the name of the pod's workload, or its own.
-        node: that of the pod, if it has one.
+        node: the name of the pod's node, if it has one.
         during_run: it may still have been in its Services when the run began.
     """
 

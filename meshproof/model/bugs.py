@@ -51,8 +51,8 @@ def as_inconclusive(error: Exception, *, component: str, context: str) -> Requir
     """Log why a component produced no facts, and return the error that makes the dependent checks inconclusive.
 
     Args:
-        error: what it raised.
-        component: its name, if the error is a bug: "the dns observer".
+        error: the exception that the component raised.
+        component: the component's name, used if the error is a bug: "the dns observer".
         context: precedes the message of any other error: "cannot gather dns facts".
     """
     if is_bug(error):

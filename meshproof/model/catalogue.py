@@ -215,7 +215,10 @@ def _enabling_step(fleet: Fleet, missing: frozenset[Capability], tier: Tier) -> 
 
 
 def set_in_file(*keys: str) -> str:
-    """Return the advice to set these keys in the environment file, and then to run `meshproof rbac --apply`."""
+    """Return the advice to set these keys in the environment file, and then to run `meshproof rbac --apply`.
+
+    Most keys need further permissions.
+    """
     return f"set {' and '.join(keys)} in {FILE}, then run `meshproof rbac {FILE} --apply`"
 
 
@@ -224,7 +227,7 @@ class FailureMode:
     """A named failure that links causes to symptoms. It also has the symptoms of the modes that it `implies`.
 
     Attributes:
-        controls: the requirements that measure it.
+        controls: the ids of the requirements that measure directly whether this failure occurs.
     """
 
     description: str

@@ -16,7 +16,7 @@ REPORTING_DELAY = timedelta(seconds=2)
 """How long after a change the API may report it."""
 
 RESUME_TIME = timedelta(seconds=2)
-"""A watch that resumes within this time was only slow. No API server restarts so fast."""
+"""A Kubernetes watch that resumes within this time was only slow. No API server restarts so fast."""
 
 
 class Dependency(IntEnum):

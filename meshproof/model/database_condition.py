@@ -15,7 +15,7 @@ class DatabaseCondition:
     """The state of the database before the run's first write, bulk transfer or port scan.
 
     Attributes:
-        problem: why it is not known to be healthy, or "".
+        problem: why the database is not known to be healthy, or "".
         degraded: it gets no DDL, writes or full port scan, and its network gets no bulk transfers. A refused login or a
             missing metric is a problem, but no degradation.
         explained: something is down or unreachable, so no transfer is needed to find the cause.
@@ -40,7 +40,7 @@ class PodListing:
     """The database pods that the Kubernetes API lists, and the regions that were listed. Empty by default.
 
     Attributes:
-        regions: those whose pods were listed, so that a pod which is not in `pods` does not exist.
+        regions: the regions whose pods were listed, so that a pod which is not in `pods` does not exist.
         unreachable: the clusters that the run has given up on.
     """
 

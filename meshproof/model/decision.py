@@ -53,7 +53,7 @@ class Context:
 
 
 def decide(finding: Finding, context: Context, *, is_gap: bool) -> Decision:
-    """Return what a violation or gap means for the gate (waived, advisory, undecided or fails), with the reason."""
+    """Return what a violation or gap means for the gate (waived, advisory, undecided, fails); the first rule wins."""
     advisory = Status.ADVISORY_GAP if is_gap else Status.ADVISORY
     if waivers := _waivers_for(finding, context, is_gap=is_gap):
         return Decision(Status.WAIVED, f"it is waived until {waivers[0].expiry} by {waivers[0].owner}")

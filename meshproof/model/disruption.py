@@ -35,7 +35,7 @@ class Disruption:
         has_timer: whether `outages.timer` undoes it if the runner is lost; None if nothing has to be undone then.
         consent: what it needs beyond `--allow-disruption`, because it affects other workloads than the database.
         affects_database: it takes database nodes away, so a violation that bears on survival refuses it.
-        requires: what must be met for the target to come back. The guard evaluates these itself.
+        requires: what must be met for the target to come back. The disruption guard evaluates these itself.
     """
 
     fault: str

@@ -347,8 +347,8 @@ class Fleet:
         cloud_facts: the source of the VPC configuration: "aws", "azure", a file path, or None.
         cloud_account: set if the nodes were provisioned by meshproof or the file opts in to cloud outages.
         identities: one per region, for reports only.
-        tier: limits `effective_capabilities`.
-        chosen_outages: if any, the run needs the permissions for no other disruption.
+        tier: the access tier, which limits `effective_capabilities`.
+        chosen_outages: the selected outages. If there are any, the run needs permissions for no other disruption.
         firewalled: `underlay.probe_traffic` is false by measurement, and not by the file.
         unreachable: those of `clusters` that did not respond at the start.
     """

@@ -199,7 +199,10 @@ class Budgets(Section):
         return max(1.0, self.convergence / Budgets.convergence)
 
     def extend(self, timeout: timedelta) -> timedelta:
-        """Return a timeout multiplied by `timeout_factor`, which is above 1 if `convergence` exceeds its default."""
+        """Return a timeout multiplied by `timeout_factor`, which is above 1 if `convergence` exceeds its default.
+
+        It is meant for waits for a kubelet or a controller.
+        """
         return timeout * self.timeout_factor
 
     @property
@@ -625,7 +628,10 @@ class DatabasePlan(Section, kw_only=True):
         return dict(self.service_account_by_region).get(region, self.service_account)
 
     def operator_in(self, region: str) -> tuple[str, str] | None:
-        """Return (namespace, name) of the database operator's Deployment in a region; None without an operator."""
+        """Return (namespace, name) of the database operator's Deployment in a region; None without an operator.
+
+        The namespace defaults to the database's.
+        """
         namespace, _, name = (self.operator or "").rpartition("/")
         return (namespace or self.namespace(region), name) if name else None
 
@@ -661,7 +667,10 @@ class DatabasePlan(Section, kw_only=True):
         return f"{pod}.{self.pod_domain(region)}"
 
     def pod_aliases(self, region: str, pod: str, client_region: str) -> tuple[str, ...]:
-        """Return the DNS names by which database pods in `client_region` can resolve a pod, the FQDN first."""
+        """Return the DNS names by which database pods in `client_region` can resolve a pod, the FQDN first.
+
+        The other names depend on the search list in resolv.conf.
+        """
         names = [self.pod_fqdn(region, pod)]
         short = f"{pod}.{self.service_in(region)}.{self.namespace(region)}"
         if region == client_region or (self.domain(region) == self.domain(client_region) and not self.clusterset_ids):
@@ -763,7 +772,7 @@ class ExternalFlow:
         dns_names: names, or patterns with a leading "*." that stands for any number of labels. Only for egress.
         ingress: the hosts open the connection.
         role: the hosts' name in the environment file; "" for a CIDR that the flow itself states.
-        regions: those of the database pods; empty for all.
+        regions: the regions of the database pods; empty for all.
     """
 
     cidrs: tuple[IPv4Network, ...]
@@ -973,7 +982,10 @@ class Plan(Section, kw_only=True):
 
     @property
     def bgp(self) -> BgpTopology:
-        """The BGP topology within a cluster: `cni.bgp`, or by default none for VXLAN without ASNs, else reflectors."""
+        """The BGP topology within a cluster: `cni.bgp`, or by default none for VXLAN without ASNs, else reflectors.
+
+        Only Calico with VXLAN can do without BGP.
+        """
         overlay = self.cni is Cni.CALICO_BGP and self.encapsulation is Encapsulation.VXLAN
         without_bgp = overlay and all(region.as_number is None for region in self.regions)
         return self.cni_settings.bgp or (BgpTopology.NONE if without_bgp else BgpTopology.ROUTE_REFLECTORS)
@@ -1082,7 +1094,10 @@ class Plan(Section, kw_only=True):
         return [name for name in names if name in (end.region, end.role)] or names
 
     def source_role(self, flow: DeclaredFlow) -> PolicyRole | None:
-        """Return the role of the pods that send a declared flow; None if its source is a region."""
+        """Return the role of the pods that send a declared flow; None if its source is a region.
+
+        A pod without a role then sends the flow.
+        """
         end = FlowEnd.parse(flow.source)
         roles = {role.name: role for role in (self.policy.roles if self.policy else ())}
         return PolicyRole(namespaces=(end.namespace,)) if end.namespace else roles.get(end.role)

@@ -41,7 +41,10 @@ def derived(*, default: Any, stored: bool = False) -> Any:
 
 @dataclass_transform(frozen_default=True, field_specifiers=(setting, derived))
 class Section:
-    """The base class of a section of the environment file: a frozen dataclass whose `parse` rejects unknown keys."""
+    """The base class of a section of the environment file: a frozen dataclass whose `parse` rejects unknown keys.
+
+    Only `parse` validates; the constructor takes values as they are stored.
+    """
 
     __pydantic_config__: ClassVar[dict[str, Any]] = {"extra": "forbid", "serialize_by_alias": True}
 

@@ -64,6 +64,7 @@ class Destination:
 class Location:
     """The regions, nodes and pods that a finding is about. For a path, `targets` are those at its far end.
 
+    Places are in the order of the subject's text.
     `is_link` means that the places are the two ends of a path without a direction. No `traffic` means any, as do no
     `destinations`.
     """

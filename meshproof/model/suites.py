@@ -65,7 +65,10 @@ def import_suite_module(path: Path) -> ModuleType:
 
 
 def may_name(path: Path, requirement: str) -> bool:
-    """Return whether a suite's file may check this requirement or area: it has that text, or is not built in."""
+    """Return whether a suite's file may check this requirement or area: it has that text, or is not built in.
+
+    An added suite may compute its ids, so its text proves nothing.
+    """
     return not is_built_in(path.parent) or requirement in _read_built_in(path)
 
 

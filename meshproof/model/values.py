@@ -285,7 +285,10 @@ def _parse_ratio(value: Any) -> float:
 
 
 def at_least(count: int, what: str) -> Notation:
-    """Annotate a list with a minimum length of `count`. `what` names its items in the error message."""
+    """Annotate a list with a minimum length of `count`. `what` names its items in the error message.
+
+    The check runs after item validation, so an invalid item is not also reported as missing.
+    """
 
     def check(value: tuple[Any, ...]) -> tuple[Any, ...]:
         if len(value) < count:

@@ -375,7 +375,7 @@ def not_tested(expected: str, reason: str, *, opt_in: bool = False, prerequisite
         expected: the requirement in one sentence.
         reason: what would enable the check ("needs database.cpu").
         opt_in: what is missing is optional, so the requirement is outside the default scope and fails no gate.
-        prerequisites: as in `Verdict`, if the reason says more than "needs" and one of them.
+        prerequisites: what the check needs, in the order in which to grant it. Omit it if `reason` is only "needs X".
     """
     return Verdict(Outcome.NOT_TESTED, expected, reason, opt_in=opt_in, prerequisites=tuple(prerequisites))
 
@@ -391,7 +391,10 @@ def worst_outcome(outcomes: Iterable[Outcome]) -> Outcome:
 
 
 def met_controls(controls: Iterable[str], outcomes: Mapping[str, Outcome]) -> list[str]:
-    """Return the requirement ids in `controls` that apply, provided that all of those are met; otherwise []."""
+    """Return the requirement ids in `controls` that apply, provided that all of those are met; otherwise [].
+
+    A control that was not tested proves nothing, and so also gives [].
+    """
     applicable = [control for control in controls if outcomes.get(control) is not Outcome.NOT_APPLICABLE]
     return applicable if all(outcomes.get(control) is Outcome.MET for control in applicable) else []
 

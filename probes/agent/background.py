@@ -82,7 +82,7 @@ class Daemon:
 
 
 def control_address(name: str) -> str:
-    """Return the address of a daemon's control socket. It is abstract, and so private to the network namespace."""
+    """Return the address of a daemon's control socket. It is abstract: no file, private to the network namespace."""
     return "\0meshproof/" + name
 
 

@@ -41,7 +41,10 @@ class PacketCapture(Daemon):
         self.samplers = [self.open(name, sample, self.read_samples) for name in names if sample]
 
     def open(self, interface: str, program: BpfProgram, read: Callable[[socket.socket], None]) -> socket.socket:
-        """Open and watch a packet socket with a BPF filter, on one interface or, for "", on all."""
+        """Open and watch a packet socket with a BPF filter, on one interface or, for "", on all.
+
+        The socket yields no packet that arrived before the filter was attached.
+        """
         require_protocol("PACKET")
         protocol = 0 if interface else socket.htons(ETH_P_ALL)  # Python cannot bind to all interfaces later
         sock = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, protocol)

@@ -85,7 +85,10 @@ class DatagramBatch(Batch):
         return self.due[0][0] if self.due else now
 
     def send(self, index: int) -> None:
-        """Send the next datagram of a probe. A send error ends the probe only if it recurs without a queued error."""
+        """Send the next datagram of a probe. A send error ends the probe only if it recurs without a queued error.
+
+        The error may belong to an earlier datagram, so the error queue is drained before the retry.
+        """
         attempt = len(self.sent[index])
         datagram = self.build(index, attempt)
         now = time.monotonic()  # before sending: a local reply can arrive before sendto returns
@@ -139,7 +142,10 @@ class DatagramBatch(Batch):
             self.finish(index, OPEN, rtt=rtt, sends=attempt + 1, **columns)
 
     def other_sender(self, index: int) -> str:
-        """Return the last reply's source address or "port N" if it differs from the probe's target; otherwise ""."""
+        """Return the last reply's source address or "port N" if it differs from the probe's target; otherwise "".
+
+        A connected socket would discard such a reply.
+        """
         address, port = self.sender[:2]
         if address != self.targets[index][0]:
             return str(address)
@@ -179,7 +185,7 @@ class DatagramBatch(Batch):
         """Handle an ICMP "fragmentation needed" error. Does nothing by default; path MTU probes override it."""
 
     def find_pending(self, address: Any) -> int | None:
-        """Return the index of a pending probe to this (address, port); None if there is none."""
+        """Return the index of a pending probe to (address, port), or None; for ICMP errors that quote too few bytes."""
         for index in self.sent:
             if self.outcome[index] is None and tuple(self.targets[index][:2]) == tuple(address[:2]):
                 return index

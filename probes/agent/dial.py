@@ -86,7 +86,10 @@ class TlsClient:
 
 
 def padded_client(name: str) -> TlsClient:
-    """Return a TLS client whose ClientHello is padded to Go's size with unknown ALPN protocols (RFC 7301, 3.2)."""
+    """Return a TLS client whose ClientHello is padded to Go's size with unknown ALPN protocols (RFC 7301, 3.2).
+
+    Servers ignore protocols that they do not know.
+    """
     protocols = list(PROTOCOLS)
     while True:
         client = TlsClient(name, protocols)

@@ -43,7 +43,10 @@ class DnsBatch(DatagramBatch):
         return build_dns_query(index & 0xFFFF, self.targets[index][2], record_type, edns)
 
     def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
-        """Return (probe index, latest attempt, OPEN, columns) for a DNS response; None if it matches no query."""
+        """Return (probe index, latest attempt, OPEN, columns) for a DNS response; None if it matches no query.
+
+        Retransmissions share a query ID, so the response is attributed to the latest one.
+        """
         if len(data) < 12:
             return None
         index = struct.unpack_from("!H", data)[0]

@@ -62,7 +62,10 @@ def output_interfaces(sock: socket.socket, address: str) -> list[int]:
 
 
 def route_and_rules(sock: socket.socket, flow: FiveTuple) -> tuple[str, list[str]]:
-    """Return the route of a forwarded flow, and the added `ip rule`s that match; ("", []) if its source has none."""
+    """Return the route of a forwarded flow, and the added `ip rule`s that match; ("", []) if its source has none.
+
+    The kernel reports only the table, so the rules are found by their selectors.
+    """
     inputs = output_interfaces(sock, flow[1])
     if not inputs:
         return "", []

@@ -74,7 +74,10 @@ class Flow:
             pass  # it is in use, so the kernel chooses another
 
     def advance(self, timeout: float) -> bool:
-        """Send the segments once connected, and return whether the handshake or the ACKs are pending and in time."""
+        """Send the segments once connected, and return whether the handshake or the ACKs are pending and in time.
+
+        The handshake and the ACKs each have `timeout` seconds.
+        """
         in_time = time.monotonic() < self.since + timeout  # read first: the process may be descheduled at any point
         state = tcp_state(self.sock)
         if state["state"] in (TCP_SYN_SENT, TCP_CLOSE):

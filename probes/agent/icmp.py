@@ -54,7 +54,10 @@ class IcmpBatch(DatagramBatch):
         return index, attempt, OPEN, {"ttl": ttl}
 
     def match_quote(self, quoted: bytes, address: Any) -> int | None:
-        """Return the index of the probe that an ICMP error quotes, by its sequence number; None if none matches."""
+        """Return the index of the probe that an ICMP error quotes, by its sequence number; None if none matches.
+
+        The sequence number is within the 8 bytes that every ICMP error quotes.
+        """
         if len(quoted) < 8:
             return None
         identifier, index = struct.unpack_from("!HH", quoted, 4)

@@ -32,7 +32,10 @@ def count_changed(data: bytes, offset: int) -> int:
 
 
 def offered_options() -> int:
-    """Return the bit mask of the TCP options (timestamps, SACK, window scaling) that the sysctls here enable."""
+    """Return the bit mask of the TCP options (timestamps, SACK, window scaling) that the sysctls here enable.
+
+    TCP_INFO has only the options that both ends agreed on.
+    """
     values = read_files({"files": ["/proc/sys/net/ipv4/" + name for name in OPTION_SYSCTLS]}, 0)["contents"]
     return sum(1 << bit for bit, value in enumerate(values) if value and int(value))
 

@@ -34,7 +34,7 @@ class HeldConnection:
     def advance(self, reachable: bool) -> str:
         """Send a byte; return "flowing" if data was ACKed since the last call, else "stalled"; "unopened" if never.
 
-        It is replaced if it stays stalled while the target is `reachable`: its retransmissions can be minutes apart.
+        The connection is replaced if it stays stalled while the target is `reachable`: retries can be minutes apart.
         """
         if reachable and (self.sock is None or self.stale_rounds >= STALE_ROUNDS):
             self.close()

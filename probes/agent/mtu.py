@@ -287,7 +287,10 @@ def local_mtus(sock: socket.socket, address: str, devices: dict[int, int]) -> Lo
 def search_all(
     batch_class: Any, operation: MtuRequest, searches: list[PmtuSearch], extra_batches: list[Batch], deadline: float
 ) -> None:
-    """Run the PMTU searches until all have ended or the deadline passes. `extra_batches` join the first round."""
+    """Run the PMTU searches until all have ended or the deadline passes. `extra_batches` join the first round.
+
+    The RTTs of each round set the timeout of the next.
+    """
     timeout, tries = operation["timeout"], operation["tries"]
     active = [search for search in searches if search.sizes]
     while active and time.monotonic() < deadline:

@@ -282,7 +282,10 @@ def route_get(operation: RouteGetRequest, _deadline: float) -> RouteGetResult:
 
 
 def select_route(sock: socket.socket, flow: FiveTuple) -> tuple[str, int | None]:
-    """Return a flow's route as "via GATEWAY dev DEVICE" with its table, or else why it is discarded and None."""
+    """Return a flow's route as "via GATEWAY dev DEVICE" with its table, or else why it is discarded and None.
+
+    A flow whose source is "" starts on this host.
+    """
     protocol, origin, source_port, address, port = flow
     selectors = struct.pack("=HHB3x", 5, 27, protocol)  # RTA_IP_PROTO
     for kind, number in ((28, source_port), (29, port)):  # RTA_SPORT, RTA_DPORT

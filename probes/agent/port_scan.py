@@ -98,7 +98,10 @@ class PortScan:
                     sock.close()
 
     def record(self, burst: Burst) -> None:
-        """Record each answered port of a burst as accepted or reset, or count it as denied after an ICMP error."""
+        """Record each answered port of a burst as accepted or reset, or count it as denied after an ICMP error.
+
+        An ICMP error can have the errno of a reset, but only a filter or a router sends it.
+        """
         for sock, port in burst.take_answered():
             code = None if read_error_queue(sock) else sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
             if code == errno.ECONNREFUSED:

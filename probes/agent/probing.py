@@ -38,7 +38,7 @@ def probe(operation: ProbeRequest, deadline: float) -> ProbeResult:
     - `kind`: see `make_batch`.
     - `targets`: [[address, port, expected listener identity or DNS name], ...]. For datagrams, all of one IP family.
     - `window`: the maximum of probes in flight. `timeout`: per probe. `source`, `source_port`: what to bind.
-    - `max_failures`: after that many, the remaining probes are inconclusive. `ttl`: that of the IP header.
+    - `max_failures`: after that many, the remaining probes are inconclusive. `ttl`: the IP header's TTL.
     - `start_after`: the seconds before the batch sends its first probe.
     - `overflow_at`, IPv4 only: adds `batch.full_timestamp_option`.
     - `connected`, with one target: batches can share the source port, and each gets only the errors that quote its

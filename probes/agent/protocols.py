@@ -56,7 +56,10 @@ class ConnectOnly(Exchange):
 
 
 def check_greeting(line: bytes, expected: str) -> tuple[str, dict[str, Any]]:
-    """Return (outcome, columns) for a listener's greeting: OPEN for the `expected` identity, DROPPED for another."""
+    """Return (outcome, columns) for a listener's greeting: OPEN for the `expected` identity, DROPPED for another.
+
+    A reply from another listener counts as a drop, because the target never got the probe.
+    """
     fields = line.decode("ascii", "replace").split()
     if len(fields) != 3:
         return INCONCLUSIVE, {"detail": "connected, but not to a probe listener"}

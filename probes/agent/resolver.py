@@ -35,7 +35,10 @@ class UdpQueryBatch(DnsBatch):
         return build_dns_query(index & 0xFFFF, self.targets[index][2], self.targets[index][3], edns=True)
 
     def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
-        """Return (probe index, attempt, OPEN, columns) with the parsed DNS response and its latency; or None."""
+        """Return (probe index, attempt, OPEN, columns) with the parsed DNS response and its latency; or None.
+
+        The latency counts from the first transmission.
+        """
         index = struct.unpack_from("!H", data)[0] if len(data) >= 12 else None
         if index not in self.sent:
             return None

@@ -88,7 +88,7 @@ def control_probe(control: Target | None) -> str:
 
 
 def run(request: AgentRequest) -> AgentResult:
-    """Run a request's operations between two control probes. Raises ValueError at once for an unknown operation."""
+    """Run a request's operations between two control probes. Raises ValueError first for an unknown operation."""
     for operation in request["operations"]:
         if operation["op"] not in OPERATIONS:
             raise ValueError("unknown operation %r: expected one of %s" % (operation["op"], ", ".join(OPERATIONS)))

@@ -14,7 +14,7 @@ from meshproof.model.plan import Cni
 def faults(lab: LabTopology) -> Iterator[Fault]:
     """Yield the CNI faults of the last region: a second plugin, a stuck rollout and control plane outage effects.
 
-    They are on its last node. The checks stop the control plane of that region.
+    Those on a single node are on its last node. The checks stop the control plane of that region.
     """
     region = lab.regions[-1]
     node = region.nodes[-1]

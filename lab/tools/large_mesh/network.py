@@ -122,8 +122,8 @@ def _run(argv: Sequence[str], stdin: str) -> None:
 def relay() -> None:
     """Delay each packet of the TUN device by half a round trip and write it back, forever. Many kernels lack netem.
 
-    All regions share this process and the host's cores with hundreds of agents. At their priority it falls behind, and
-    its device drops packets that no network would. Segmentation offload saves it most packets of a transfer.
+    All regions share this process and the host's cores with hundreds of agents. At their priority it would lag, and
+    its device would drop packets that no network does. Segmentation offload reduces the packets that it handles.
     """
     tun = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
     fcntl.ioctl(tun, _TUNSETIFF, struct.pack("16sH", DEVICE.encode(), _IFF_TUN_NO_PI_VNET_HDR))

@@ -54,7 +54,7 @@ class Region:
         return f"172.{20 + self.number}.{index // 250}.{index % 250}"
 
     def node_name(self, node: int) -> str:
-        """Return the AWS-style name of a node, by its number from 0."""
+        """Return the AWS-style name of a node, by its number from 0. It is as long as real names are."""
         return f"ip-{self.node_address(node).replace('.', '-')}.{self.name}.compute.internal"
 
     def node_address(self, node: int) -> str:

@@ -157,7 +157,10 @@ def _start_api_server(region: Region) -> subprocess.Popen[bytes]:
 
 
 def _start_cluster_services(region: Region, nodes: int) -> None:
-    """Start a region's controller manager and CoreDNS, and create its probe pods' network namespaces in advance."""
+    """Start a region's controller manager and CoreDNS, and create its probe pods' network namespaces in advance.
+
+    Real nodes would create these namespaces all at once.
+    """
     kubeconfig = f"{region.name}.kubeconfig"
     _start(
         f"controllers-{region.name}",

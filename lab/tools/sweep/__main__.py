@@ -40,7 +40,10 @@ STATES = ("healthy", "broken")
 
 
 def record(name: str, folders: dict[str, Path], options: argparse.Namespace) -> None:
-    """Record a lab's API responses in each state of `folders` ("healthy", "broken"). Raises FaultError."""
+    """Record a lab's API responses in each state of `folders`, and heal it.
+
+    The states are "healthy" and "broken". Raises FaultError if the lab does not reach one of them.
+    """
     topology = LabAccess(find_lab(name)).topology
     known = {fault.name: fault for fault in supported_faults(topology)}
     faults = [known[fault_name] for fault_name in options.fault or FAULTS if fault_name in known]

@@ -34,9 +34,9 @@ class SweepRecording:
 
     Attributes:
         checks: the applicable checks.
-        facts: by family, as observed.
-        responses: by family.
-        live: facts per point, for a family that uses streams: TLS cannot be replayed, so failures are injected live.
+        facts: the observed facts, by fact family.
+        responses: the recorded API and exec responses, by fact family.
+        live: the facts after each injected failure, for a family that uses streams, because TLS cannot be replayed.
     """
 
     fleet: Fleet

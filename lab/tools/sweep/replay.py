@@ -33,9 +33,9 @@ class SweepResult:
     """The result of failing each request of one fact family in one recording.
 
     Attributes:
-        requests: distinct requests.
-        points: combinations of a request and a failure that were tried.
-        compound: points after which a request had no recorded response, and failed as well.
+        requests: the number of distinct requests.
+        points: the number of combinations of a request and a failure that were tried.
+        compound: the number of those combinations after which a request had no recorded response, and failed as well.
         flips: forbidden changes of a verdict, and other reasons for which the sweep fails; one line each.
     """
 

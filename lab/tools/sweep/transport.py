@@ -206,7 +206,10 @@ def _position() -> Position:
 
 
 def _bypass_caches(patch: pytest.MonkeyPatch) -> None:
-    """Disable the caches of API lists and groups, so that each read is a request that can be failed."""
+    """Disable the caches of API lists and groups, so that each read is a request that can be failed.
+
+    Real runs send these requests in their first observer, and after a Kubernetes watch has broken.
+    """
     patch.setattr(cni_api, "_known_groups", {})
     patch.setattr(Cluster, "items", lambda cluster, path, **query: cluster.list_pages(path, **query).items)
 

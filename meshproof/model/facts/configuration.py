@@ -19,15 +19,16 @@ class MeshIdentity:
         advertised_service_cidrs: Calico's `serviceClusterIPs`.
         accepted_tunnel_sources: external CIDRs from which tunnel packets are accepted (`externalNodesList`).
         advertised_external_cidrs: Calico's `serviceLoadBalancerIPs` and `serviceExternalIPs`.
-        program_cluster_routes: that field of Calico's BGPConfiguration; "" if it is unset.
+        program_cluster_routes: `programClusterRoutes` of Calico's BGPConfiguration; "" if it is unset.
         node_tunnel_sources: (node, CIDRs) where the FelixConfiguration `node.NAME` replaces `accepted_tunnel_sources`.
         max_clusters: Cilium's `max-connected-clusters`, which sets the width of the cluster id in an identity.
         has_bgp_configuration: whether Calico's BGPConfiguration `default` exists.
         has_default_as: nothing sets `as_number`, so it is Calico's default.
-        api_version: that in which the cluster serves Calico's objects.
+        api_version: the API version in which the cluster serves Calico's objects.
         incomplete_fields: Calico's fields that a patch must not replace: a list that has IPv6 entries or is overridden,
             and `asNumber` if the cluster has BGPPeers that are not among the facts.
-        bgp_resource_version: that of the BGPConfiguration `default`; "" if unknown. `felix_resource_version` is alike.
+        bgp_resource_version: the resourceVersion of the BGPConfiguration `default`; "" if unknown.
+        felix_resource_version: the same for the FelixConfiguration.
     """
 
     region: str
@@ -190,7 +191,7 @@ class Components(FactFamily):
     Attributes:
         configured_only: no probe pod may use the host network, so no node's interfaces were read. Each datapath is then
             what its cluster is configured for, and native routing has none.
-        configured: otherwise, the datapaths that the nodes will have after a restart of their agents.
+        configured: unless `configured_only`, the datapaths that the nodes will have after a restart of their agents.
     """
 
     components: tuple[Component, ...]

@@ -18,7 +18,7 @@ class Crash:
     """An abnormal exit of a container.
 
     Attributes:
-        reason: the kubelet's, such as "OOMKilled" or "Error".
+        reason: the kubelet's termination reason, such as "OOMKilled" or "Error".
         finished: the time of the exit (RFC 3339), by the node's clock.
         restarts: the container's restart count.
         during_run: the run had seen the container Ready before.

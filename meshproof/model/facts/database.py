@@ -65,7 +65,10 @@ class DatabaseNode:
 
     @property
     def has_descriptor(self) -> bool:
-        """Whether the node's address, locality or version is known. These come by gossip, and expire."""
+        """Whether the node's address, locality or version is known. These come by gossip, and expire.
+
+        Without them, only the node's liveness record is known.
+        """
         return bool(self.advertised or self.locality or self.version)
 
 
@@ -80,7 +83,7 @@ class Gateway:
         read: whether a consistent read succeeded; None if not attempted.
         written: whether a write was acknowledged; None if not attempted.
         detail: the error message.
-        code: its SQLSTATE; "" if no server answered.
+        code: the error's SQLSTATE; "" if no server answered.
         shows_fault: the login timed out, or the server failed it without rejecting the user.
     """
 
@@ -106,8 +109,8 @@ class NodeLink:
     """A connection from one node to another.
 
     Attributes:
-        healthy: None if it is not reported, or is `unused`.
-        round_trip: in seconds; None if not reported.
+        healthy: whether the connection works; None if that is not reported, or it is `unused`.
+        round_trip: the round-trip time in seconds; None if not reported.
         unused: the source has never dialled the target. CockroachDB connects two nodes only when they need each other.
     """
 

@@ -187,7 +187,7 @@ class DatabasePodDns:
         search: the search list in resolv.conf.
         ndots: the ndots option in resolv.conf, None if the file was not read.
         lookup_error: the error that prevented a lookup, or "".
-        container: the one that runs the database.
+        container: the name of the container that runs the database.
         spec: what the pod's spec says of its name and resolver; set only if the tier allows no exec into it.
     """
 

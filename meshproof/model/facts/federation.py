@@ -74,7 +74,7 @@ class RemoteClusterConfig:
         remote: the configured name of the remote cluster.
         host: a host name ("crdb-cilium-westus.mesh.cilium.io") or an IP address.
         addresses: the addresses of `host`, usually from hostAliases.
-        credentials: those of "ca", "certificate", "key" and "token" that are present and not empty; None if unknown.
+        credentials: which of "ca", "certificate", "key" and "token" are present and not empty; None if unknown.
     """
 
     region: str
@@ -148,7 +148,7 @@ class AccessTrial:
     Writes leave no change: they use a temporary key, a dry run or a SubjectAccessReview.
 
     Attributes:
-        allowed: None if the attempt failed for a reason other than a denial.
+        allowed: whether access was granted; None if the attempt failed for a reason other than a denial.
         detail: the response or error.
     """
 
@@ -230,7 +230,7 @@ class NodeHealth:
     """A cilium-health result from `region`/`node` to `cluster`/`name`.
 
     Attributes:
-        reachable: None if there is no current result; `detail` then has the reason.
+        reachable: whether the target node responded; None without a current result, and `detail` then has the reason.
     """
 
     region: str

@@ -11,7 +11,7 @@ LOST_HANDSHAKES = 4
 
 @dataclass(frozen=True)
 class NodeRoute:
-    """The route from the node of one participant to another, in the form of `RouteLookup.route`.
+    """The route from the node of one participant to another: "via GATEWAY dev DEVICE", or why it is discarded.
 
     Attributes:
         underlay: the route to the other's node; "" if that is the same node or unknown.
@@ -30,10 +30,10 @@ class FlowAttempt:
 
     Attributes:
         source: index into `Flows.participants`.
-        original: likewise, a real pod that does not send, and that the source represents.
+        original: index into `Flows.participants` of a real pod that does not send, and that the source represents.
         trial: index into `Flows.trials`; None if the target has no address, for the reason in `absence`.
-        resolver: likewise, a query from the source to cluster DNS, if the target is a DNS name.
-        path: likewise, a connection between the probe pods on the nodes of the two ends.
+        resolver: index into `Flows.trials` of a query from the source to cluster DNS, if the target is a DNS name.
+        path: index into `Flows.trials` of a connection between the probe pods on the nodes of the two ends.
         frontend: the target is the ClusterIP of a Service whose backends have attempts of their own.
         handshakes: further connections of an open TCP flow, with one SYN each. `unanswered` of them got no SYN-ACK.
     """
@@ -55,8 +55,8 @@ class Flows(FactFamily):
     """The probes of the declared flows.
 
     Attributes:
-        trials: those of the attempts, and their positive controls.
-        routes: in both directions, for the trials that had to pass and did not.
+        trials: the connections and datagrams that the attempts sent, and their positive controls.
+        routes: the nodes' routes in both directions, for the trials that had to pass and did not.
         unprobed: what the attempts leave out, as (flow, source region, description).
         gaps: each has the source's region, and concerns the `trials`, or the `attempts` of one flow.
     """

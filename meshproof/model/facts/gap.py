@@ -23,10 +23,10 @@ class Gap:
         subject: the missing fact ("node us-east-1-node-2: BGP sessions").
         error: the probe or API error.
         parts: the parts of the `FactFamily` that are incomplete; empty means all.
-        reason: set by `of` from the type of the error.
+        reason: the category of the error, such as a missing permission; `of` derives it from the error's type.
         node: the only node that it concerns, if any.
         flow: the only declared flow that it concerns, if any.
-        shows_fault: set by `of`; see `MeshproofError.shows_fault`.
+        shows_fault: the database timed out or failed, as opposed to rejecting the user or the request.
         next_check: the end of `error`, if that says what keeps a node from being probed.
     """
 

@@ -48,7 +48,7 @@ class ExcludedNode:
     Attributes:
         reason: the excluding label, "autoscaling", "deleted", "cordoned", or the text of its problem.
         planned: it counts towards `node_count`. Neither a label, autoscaling nor its deletion accounts for it.
-        problem: that of the node or of its probe pod; None if the node is left out on purpose.
+        problem: what is wrong with the node or its probe pod; None if the node is left out on purpose.
         unready_components: if it is down, the `component_of` each of its pods that is neither Ready nor terminating.
     """
 
@@ -156,7 +156,10 @@ class Inventory(FactFamily):
         return {cluster.region for cluster in self.unreachable} - {node.region for node in self.nodes}
 
     def in_listed_regions(self, gaps: Iterable[Gap]) -> list[Gap]:
-        """Return the gaps except those of the unreachable regions of which no node is known."""
+        """Return the gaps except those of the unreachable regions of which no node is known.
+
+        A check that ignores those regions passes the result as `reference_gaps`.
+        """
         unlisted = self.unlisted_regions
         return [gap for gap in gaps if gap.region not in unlisted]
 
@@ -200,7 +203,7 @@ class AddressPool:
         block_size: the prefix length of its blocks.
         load_balancer: it provides addresses for LoadBalancer Services only, and none for pods or tunnels.
         export_disabled: Calico's `disableBGPExport`.
-        api_version: that in which the cluster serves it, if it is Calico's.
+        api_version: the API version in which the cluster serves the pool, if it is Calico's.
     """
 
     region: str

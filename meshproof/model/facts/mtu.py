@@ -97,9 +97,10 @@ class DatabasePodMtu:
     """The MTUs in a real database pod, in bytes, and the exchanges of full-size segments that were sent from it.
 
     Attributes:
-        interface_mtu: of its interface towards other regions; `route_mtu` likewise, or None if the route sets none.
+        interface_mtu: the MTU of the pod's interface towards other regions.
+        route_mtu: the MTU of its route to them; None if the route sets none.
         node_interface: the name and MTU of the node's end of that interface; None unless it is a veth or netkit pair.
-        exchanges: with database pods of other regions, because policy allows no other probe.
+        exchanges: the full-size exchanges with database pods of other regions, because policy allows no other probe.
     """
 
     region: str

@@ -126,7 +126,7 @@ class ReadinessSample:
 
 @dataclass(frozen=True)
 class RangeSample:
-    """A CockroachDB node's replication metrics, read from `region`. See `ReplicationCount`; None is unknown.
+    """A CockroachDB node's replication metrics, read from `region`, as in `ReplicationCount`. None is unknown.
 
     `at` is in monotonic seconds.
     """
@@ -259,8 +259,9 @@ class Outage(FactFamily):
         edits: what the rollback found that others had edited during the outage.
         impact: the prediction made just before the fault; None in older recordings.
         canaries: the history of the queries in `database.canaries`.
-        watched: nothing was injected. The mode and the milestones are inferred, and `regions` may be empty.
-        checked: if set, it replaces the check of `operations`, which then lack their outputs.
+        watched: `meshproof watch` recorded it and injected nothing. Mode and milestones are inferred, and `regions`
+            may be empty.
+        checked: the consistency result, if the history was checked in parts. `operations` then lack their outputs.
         pods: the database pods throughout; None in older recordings.
     """
 

@@ -119,7 +119,7 @@ class Admission:
     """The result of a server-side dry run of a policy.
 
     Attributes:
-        accepted: None if the dry run could not be made.
+        accepted: whether the API server accepted the policy; None if the dry run could not be made.
         dropped: dotted paths of the fields that the API server pruned.
     """
 
@@ -158,7 +158,7 @@ class PolicyScope:
     """The part of a cluster that the facts cover; see `meshproof.analysis.policy.scope`.
 
     Attributes:
-        namespaces: those whose policies were examined.
+        namespaces: the namespaces whose policies were examined.
         omitted_objects: the number of other teams' policies and network sets.
     """
 
@@ -255,7 +255,7 @@ class Participant:
         listening: (protocol, port) of each test listener.
         healthy: its loopback self-check passed before and after probing. If False, a timeout proves nothing.
         family: the IP version of its probes. With dual stack, a pod is a participant once per family.
-        labels: those of one of the run's own pods, besides the labels of its role.
+        labels: for a pod that the run has created, its labels other than those of its role.
         idle: it is a lab's placeholder for a real pod, and listens on no port.
     """
 
@@ -290,7 +290,7 @@ class FlowTrial:
         received: whether the target's listener recorded it; None if there is no listener or it could not be queried.
         control: whether the positive controls passed before and after; None if there are none.
         before_labelling: with the mode `LABELLED_LATER`, whether it was sent while the relabelled pod had no role.
-        rtt: in seconds, if the target answered.
+        rtt: the round-trip time in seconds, if the target answered.
         icmp: the ICMP error that ended it, if any.
     """
 
@@ -370,7 +370,7 @@ class WitnessProbe:
         direction: "ingress" or "egress" of the database pod.
         rule: its path ("gnp/name/ingress/0").
         internal: the peer has the database's label too.
-        arrived: None if no probe could be sent.
+        arrived: whether the probe reached its target; None if no probe could be sent.
         detail: the flow that was sent, or why none was.
     """
 
@@ -415,9 +415,9 @@ class PolicyRemoval(FactFamily):
     """The results of the same test pod flows before, during and after a temporary NetworkPolicy that denies them.
 
     Attributes:
-        before: the policy does not exist yet.
-        during: it exists.
-        after: it has been deleted.
+        before: the results before the policy is created.
+        during: the results while the policy exists.
+        after: the results after the policy has been deleted.
     """
 
     EXTRA_PARTS = ("trials", "node-ports")

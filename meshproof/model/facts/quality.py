@@ -117,12 +117,12 @@ class ThroughputSample:
     """The throughput of the best TCP transfer between two nodes, in bytes per second.
 
     Attributes:
-        rate: over the time in which data was in flight.
-        steady: without the round trips of TCP slow start.
-        ceiling: also without the time spent waiting for the receiver to read. The path itself is not faster.
+        rate: the throughput over the time in which data was in flight.
+        steady: the throughput without the round trips of TCP slow start.
+        ceiling: `steady` without the time spent waiting for the receiver to read. The path itself is not faster.
         stalled: no transfer delivered a full-size segment.
         rtt: the lowest RTT of the fastest transfer, in seconds. `mss` and `size` are its segment and total bytes.
-        sender: its view of that transfer's handshake, or None if that is unknown; `receiver` likewise.
+        sender: the sender's view of that transfer's handshake, or None if that is unknown; `receiver` likewise.
     """
 
     pair: NodePair
@@ -209,7 +209,7 @@ class ConntrackTable:
     """A connection table of a node.
 
     Attributes:
-        timeout: that of established TCP connections, in seconds.
+        timeout: the idle timeout of established TCP connections, in seconds.
         bpf_map: the name of Cilium's map ("ct4_global"); empty for netfilter's table.
     """
 
@@ -254,7 +254,7 @@ class Conntrack(FactFamily):
 
 @dataclass(frozen=True)
 class PayloadAttempt:
-    """One connection to a database port; see `meshproof.probes.agent.payloads.exchange_payload`.
+    """The result of a full-size TCP exchange with a database port; see the agent's `payloads.exchange_payload`.
 
     `acked`, `received`, `mss`, the MTUs and `lost_size` are in bytes; `sent` and `lost` count small packets.
     """
@@ -319,7 +319,7 @@ class ServiceSample:
     """Repeated requests from the probe pod of a node, given as (region, name). UDP is not retransmitted.
 
     Attributes:
-        target: for messages, such as "DNS pod coredns-0 on node-1".
+        target: a description of the target for messages, such as "DNS pod coredns-0 on node-1".
         zone: the remote region whose zone was queried, or "".
         rounds: (failures, trials). A second round follows only a failure.
         error: an RCODE, a `ProbeOutcome` or a lost SYN of the first round, or "".
@@ -399,7 +399,7 @@ class RouteLookup:
         origin: the local pod whose packet is forwarded; None for the node's own.
         ports: the TCP ports with this result.
         route: "via GATEWAY dev DEVICE", or the type of a route or rule that discards the packet, such as "blackhole".
-        reference: the same for the probe pod on the target node; "" if there is none, or the target is local or
+        reference: the route to the probe pod on the target node; "" if there is none, or the target is local or
             in the host network.
     """
 

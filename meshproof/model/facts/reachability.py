@@ -145,7 +145,7 @@ class ProbeColumns:
 
 
 class ProbeSelection:
-    """A subset of a matrix's probes with lazily extracted columns."""
+    """A subset of the reachability matrix's probes. A property named after a `Probe` field lists it for each probe."""
 
     def __init__(self, probes: Sequence[Probe], columns: ProbeColumns, indexes: Sequence[int]) -> None:
         self._probes = probes
@@ -215,7 +215,7 @@ class AgentHealth:
         loopback_ok: the agent reached its own listener before and after its probes (the positive control).
         retries: the number of repeated attempts to start the agent. Measurements are not repeated.
         error: the reason why the agent or its positive control failed, or "".
-        reason: that of the error, if the agent could not be run.
+        reason: the category of `error`, if the agent could not be run.
     """
 
     endpoint: int
@@ -370,7 +370,10 @@ class RegionPairPerformance:
 
     @property
     def rtt_overhead(self) -> float | None:
-        """The lowest pod RTT minus the 90th percentile of the node RTT, in seconds; None if one was not measured."""
+        """The lowest pod RTT minus the 90th percentile of the node RTT, in seconds; None if one was not measured.
+
+        These two values are compared because the RTTs of the nodes' own paths differ too.
+        """
         if self.pod_rtt is None or self.node_rtt is None:
             return None
         return (self.pod_fastest or self.pod_rtt) - (self.node_slow or self.node_rtt)

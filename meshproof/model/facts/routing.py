@@ -32,7 +32,7 @@ class BgpSession:
         age: seconds since it last came up or went down; None if unknown or more than about a day.
         daemon_age: seconds since the BGP daemon started; None if unknown.
         peer_daemon_age: the same for the peer, if that is a node of the mesh.
-        restarts: how often it was established anew while it was watched. Only a young session is watched.
+        restarts: how often it was established anew while the run polled it. Only a young session is polled.
     """
 
     region: str
@@ -96,7 +96,7 @@ class Routing(FactFamily):
 
     Attributes:
         from_node_status: the source is CalicoNodeStatus, which has no AS number, error, AS path or next hop.
-        unsampled: the nodes of large clusters that were not asked for one. They are no gaps.
+        unsampled: the nodes of large clusters for which no CalicoNodeStatus was requested. They are not gaps.
         down: the calico-node pods whose BIRD does not answer. Each is a gap too.
     """
 

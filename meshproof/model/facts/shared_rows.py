@@ -23,7 +23,10 @@ Table = TypeVar("Table")
 
 @dataclass(frozen=True)
 class RowGroup(Generic[Row]):
-    """Table rows that several nodes of a region share. Bit i of the hex bitmap `nodes` is `SharedRows.nodes[i]`."""
+    """Table rows that several nodes of a region share. Bit i of the hex bitmap `nodes` is `SharedRows.nodes[i]`.
+
+    The `node` field of each row is empty.
+    """
 
     nodes: str
     rows: tuple[Row, ...]

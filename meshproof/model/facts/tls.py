@@ -63,7 +63,7 @@ class SecretEntry:
 
     Attributes:
         entry: its name, such as "node.crt".
-        certificates: in PEM order.
+        certificates: the entry's certificates, in PEM order.
         private_key: the `Certificate.key` that matches the entry's private key; "" if it has none.
         mounted: a database pod has the Secret as a volume.
         renewed: cert-manager or the Helm chart's self-signer manages the Secret.
@@ -215,6 +215,7 @@ class Tls(FactFamily):
     def replaced_cas(self) -> set[Certificate]:
         """The old CA certificates that are still in a bundle after a rotation, but are no longer needed.
 
+        CockroachDB's rotation procedure keeps the old CA in ca.crt.
         Each file with such a CA also has a valid one that ends later. That one has the same key, or else no observed
         certificate is signed with the old key.
         """

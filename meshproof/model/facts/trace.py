@@ -70,7 +70,7 @@ class TracedRoute:
     """A node's routing decision for the request or the reply.
 
     Attributes:
-        route: in the form of `RouteLookup.route`.
+        route: "via GATEWAY dev DEVICE", or the type of a route or rule that discards the packet, such as "blackhole".
         rules: as in `ip rule`, the one that selected a table other than main. The kernel does not report the table
             for a packet that it discards, so these are then all added rules that match.
     """
@@ -139,7 +139,10 @@ class TtlProbes:
 
 @dataclass(frozen=True)
 class OtherPaths:
-    """The numbers of working and failing paths between one end of a flow and the other nodes at its far end."""
+    """The numbers of working and failing paths between one end of a flow and the other nodes at its far end.
+
+    Only paths with the same traffic count, to or from the nodes of the far end's cluster.
+    """
 
     working: int = 0
     failing: int = 0
@@ -156,7 +159,8 @@ class Trace:
         gaps: the nodes whose capture failed or was incomplete. None of their packets is included.
         policy: the decision of network policy, with its rules; "" if it is unknown.
         requirements: the violated requirements in whose facts the flow failed.
-        source_paths, target_paths: from the reachability matrix, if the flow failed there.
+        source_paths, target_paths: how many other paths of each end work and fail in the reachability matrix, if the
+            flow failed there.
     """
 
     flow: TracedFlow

@@ -18,7 +18,8 @@ class StatefulSet:
         command: that container's `command` and `args`; a shell script is one element.
         service: the headless Service.
         grace: `terminationGracePeriodSeconds`.
-        variables: those in the join list and cluster name, if literal or from a ConfigMap. Others may be secret.
+        variables: the environment variables in the join list and cluster name, if literal or from a ConfigMap. Others
+            may be secret.
         liveness_timeout: `timeoutSeconds` of the database container's liveness probe; None without one.
         liveness_path: the URL path of that probe; "" unless it is an HTTP probe. `readiness_path` is alike.
         pod_management: `podManagementPolicy`; "" if it was not recorded.
@@ -55,7 +56,8 @@ class DatabasePod:
         started: that container's start time (RFC 3339); "" if it is not running.
         cpu: the pod's request in millicores, if any.
         memory: the pod's request in bytes, if any.
-        command: as in `StatefulSet`, and so is `variables`.
+        command: the database container's `command` and `args`; a shell script is one element.
+        variables: the environment variables in the join list and cluster name, if literal or from a ConfigMap.
         terminating: it has been deleted. It may still be Ready.
         ephemeral_store: a store of `cockroach start` is known to be lost when the pod is deleted.
         node_state: `State.NODE_NOT_READY` or `State.KUBELET_SILENT` if its node is down.

@@ -271,7 +271,10 @@ class CockroachDB:
         self._health_sessions.close()
 
     def _assess(self, queries: tuple[QueryFunction, QueryFunction], *, read_all: bool = False) -> DatabaseState:
-        """Read and return the cluster's health. Without `read_all`, skip the metrics if a member is not ready."""
+        """Read and return the cluster's health. Without `read_all`, skip the metrics if a member is not ready.
+
+        A dead member would delay reading the metrics.
+        """
         query, cluster = queries
         facts = self._read_members(cluster)
         state = DatabaseState(self._mesh_plan, facts)

@@ -50,7 +50,10 @@ def try_endpoints(client: console.ConsoleClient, members: Sequence[PlannedMember
 
 
 def try_settings(query: QueryFunction, timeout: timedelta) -> Iterator[Attempt]:
-    """Try each session setting that a run needs, and yield the result of each."""
+    """Try each session setting that a run needs, and yield the result of each.
+
+    The setting for crdb_internal exists only in the versions whose tables need it.
+    """
     for statement, purpose in (
         (READ_ONLY, "canaries and the stop condition"),
         (statements.set_timeout(timeout), "canaries and the stop condition"),
@@ -85,7 +88,7 @@ def try_queries(query: QueryFunction, cluster: QueryFunction) -> Iterator[Attemp
 def try_ranges(query: QueryFunction, cluster: QueryFunction, database: str) -> Iterator[Attempt]:
     """Try listing the ranges of the cluster, of one table and of `database`, and yield the result of each.
 
-    Raises DatabaseError.
+    SHOW RANGES WITH DETAILS is too costly for the user's data. Raises DatabaseError.
     """
     listed: ranges.Ranges = {}
 

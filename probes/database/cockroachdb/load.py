@@ -56,7 +56,10 @@ def parse_usage(pages: Iterable[str]) -> dict[str, Usage]:
 
 @parsing("the query for CPU and disk usage")
 def read_usage(query: QueryFunction) -> dict[str, Usage]:
-    """Return the CPU and disk usage by node ID, read over SQL and up to 10 s old. Raises DatabaseError."""
+    """Return the CPU and disk usage by node ID, read over SQL and up to 10 s old. Raises DatabaseError.
+
+    The source is the metrics that the nodes persist every 10 s.
+    """
     stores = query(DISKS)
     return {
         str(node["node_id"]): Usage(

@@ -80,8 +80,9 @@ class RangeReader:
     """A reader of CockroachDB's ranges and their replica placement, over SQL. Its methods raise DatabaseError.
 
     Args:
-        query: of the SQL user's own session.
-        cluster: of the system virtual cluster, if that session is in another one, which lists only its own ranges.
+        query: runs a statement in the SQL user's own session.
+        cluster: runs a statement in the system virtual cluster, if the user's session is in another one, which lists
+            only its own ranges.
 
     Attributes:
         gaps: the errors of the statements that a listing can do without.
