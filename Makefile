@@ -7,7 +7,7 @@ SHELL := /bin/sh
 PYTHON_BIN := .venv/bin/python
 PYTEST := $(PYTHON_BIN) -m pytest
 AS_ROOT := .ci/as-root.sh
-LOCK = .venv/bin/uv pip compile pyproject.toml --quiet --universal --python-version 3.11 --annotation-style line \
+LOCK = .venv/bin/uv pip compile pyproject.toml --quiet --universal --annotation-style line \
 	--custom-compile-command 'make lock' $(ARGS)
 TESTS := tests/
 WORKERS ?= auto

@@ -1,7 +1,5 @@
 """MkDocs hooks: generate the pages of requirements, commands and trials, and check links to source files."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from itertools import groupby

@@ -32,11 +32,11 @@ have_program() {
 }
 
 new_enough() {
-    "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null
+    "$1" -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null
 }
 
 find_python() {
-    for python in .venv/bin/python ${PYTHON-} /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11; do
+    for python in .venv/bin/python ${PYTHON-} python3 python3.15; do
         if have "$python" && new_enough "$python"; then
             echo "$python"
             return
@@ -56,7 +56,7 @@ missing_packages() {
 }
 
 has_venv() {
-    [ -x .venv/bin/python ] && .venv/bin/python -c '' 2>/dev/null
+    [ -x .venv/bin/python ] && new_enough .venv/bin/python
 }
 
 # A failure is not fatal here: the caller checks what is still missing.
@@ -150,7 +150,7 @@ build_node_image() {
 
 PYTHON_FOUND=$(find_python)
 if [ -z "$PYTHON_FOUND" ]; then
-    log "no Python 3.11 or newer found. Install one (Debian 12: apt-get install python3 python3-venv),"
+    log "no Python 3.15 or newer found. Install one (for example: uv python install 3.15),"
     log "or select one: make setup PYTHON=/path/to/python3"
     exit 1
 fi

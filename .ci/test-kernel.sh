@@ -17,6 +17,7 @@ fi
 cd "$(dirname "$0")/.."
 umask 022
 node_image=$(.venv/bin/python -m meshproof.lab.kubeadm.rootfs) || exit 4
+python=$(.venv/bin/python -c 'from tests.conda import python_prefix; print(python_prefix())') || exit 4
 cache=${node_image%/*/*}/machine
 # The machine's memory: a hole for the RAM, then the disk. QEMU maps it copy-on-write, so a run does not change it.
 image=$cache/trixie.img ram_gb=8 disk_gb=8
@@ -83,6 +84,12 @@ copy_node_image() {
     mv "$folder/partial" "$folder/${node_image##*/}"
 }
 
+copy_python() {
+    rm -rf "$root/opt/python"
+    cp -a "$python" "$root/opt/python"
+    chmod -R a+rX "$root/opt/python"
+}
+
 # Copy the last commit and the files that Git does not ignore. Only .venv and bytecode remain from the previous run.
 copy_clone() {
     mkdir -p "$root$clone"
@@ -111,7 +118,8 @@ prepare_chroot() {
 install_dependencies() {
     mapfile -t network < <(env | grep -iE '^([a-z]+_proxy|(pip|uv)_[a-z_]*index[a-z_]*)=' || true)
     chroot --userspec tester:tester "$root" env --ignore-environment --chdir "$clone" "${network[@]}" \
-        HOME=/home/tester PATH=/usr/bin LANG=C.UTF-8 SSL_CERT_FILE=/run/ca.crt PIP_CERT=/run/ca.crt UV_NO_CACHE=1 sh -c '
+        HOME=/home/tester PATH=/usr/bin PYTHON=/opt/python/bin/python3 LANG=C.UTF-8 \
+        SSL_CERT_FILE=/run/ca.crt PIP_CERT=/run/ca.crt UV_NO_CACHE=1 sh -c '
         umask 077
         .ci/setup.sh --bench || exit
         exec >/dev/null 2>&1
@@ -166,6 +174,7 @@ mount -t tmpfs tmpfs "$work"
 log "copying the clone and installing its dependencies"
 mount_disk "$image"
 copy_node_image
+copy_python
 copy_clone
 prepare_chroot
 install_dependencies

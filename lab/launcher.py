@@ -4,8 +4,6 @@ The API servers' listening sockets are created here and inherited. A socket stay
 was created, so the host can reach servers that run inside the lab.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import select
@@ -15,7 +13,6 @@ import sys
 import time
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING
 
 from meshproof.lab.database import certificates as database_certificates
 from meshproof.lab.kube.pki import create_cluster_pki, write_kubeconfig
@@ -36,9 +33,12 @@ from meshproof.provision.errors import ProvisionError
 from meshproof.provision.files import write_secret
 from meshproof.provision.lab_options import KUBEADM_OPERATOR
 from meshproof.provision.process import Process
-
-if TYPE_CHECKING:
-    from meshproof.provision.progress import Progress
+lazy from meshproof.lab.calico.credentials import create
+lazy from meshproof.lab.cilium.pki import create_secrets
+lazy from meshproof.lab.kubeadm import addons, images, rootfs
+lazy from meshproof.provision.environment.model import Environment
+lazy from meshproof.provision.environment.sections.provider import LabSettings
+lazy from meshproof.provision.progress import Progress
 
 START_TIMEOUT = timedelta(minutes=15)
 """How long a lab may take to start. It exceeds the internal timeouts, which produce more specific errors."""
@@ -74,8 +74,6 @@ def launch(
         LabUnavailableError: this host cannot run labs.
         ProvisionError: the container could not be started.
     """
-    from meshproof.lab.kubeadm import images, rootfs  # lazy: commands that start no lab do not need these slow imports
-
     check_host()
     directory = images.user_directory()
     images.list_images(directory)
@@ -201,12 +199,8 @@ def _write_credentials(folder: LabFolder, topology: LabTopology) -> None:
     pki = {region.name: create_cluster_pki(folder.pki, region.name) for region in topology.regions}
     credentials = {}
     if topology.simulated_cni and topology.cni is Cni.CALICO_BGP:
-        from meshproof.lab.calico.credentials import create
-
         credentials = create(topology, pki)
     elif topology.simulated_cni:
-        from meshproof.lab.cilium.pki import create_secrets
-
         credentials = create_secrets(folder.pki, topology)
     certificates = database_certificates.create(folder.pki, topology) if topology.database else {}
     for region in pki:
@@ -215,8 +209,6 @@ def _write_credentials(folder: LabFolder, topology: LabTopology) -> None:
 
 
 def _write_environment(folder: LabFolder, topology: LabTopology) -> None:
-    from meshproof.provision.environment.model import Environment  # pydantic: imported while the container starts
-    from meshproof.provision.environment.sections.provider import LabSettings
 
     environment = Environment.from_plan(
         topology.plan,
@@ -277,7 +269,6 @@ def database_engine(profile: str) -> str:
     """
     if profile == KUBEADM_OPERATOR:
         return POSTGRESQL
-    from meshproof.lab.kubeadm import addons
 
     return COCKROACHDB if addons.is_provided(addons.COCKROACHDB) else POSTGRESQL
 
@@ -286,6 +277,5 @@ def select_cni(topology: LabTopology) -> LabTopology:
     """Return the topology with the real CNI if the user's image directory has it. Raises as `database_engine`."""
     if not topology.simulated_cni:
         return topology
-    from meshproof.lab.kubeadm import addons
 
     return with_real_cni(topology) if addons.is_provided(addons.CNIS[topology.cni]) else topology

@@ -102,7 +102,7 @@ def read_lab(folder: LabFolder) -> Lab | None:
     try:
         data = json.loads(folder.state.read_text())
         return Lab(folder, LabState(**{**data, "process": Process(**data["process"])}))
-    except (OSError, ValueError, TypeError, KeyError):
+    except OSError, ValueError, TypeError, KeyError:
         return None
 
 

@@ -2,16 +2,12 @@
 
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from typing import TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
-
-T = TypeVar("T", bound=x509.ExtensionType)
-
 
 HOUR = timedelta(hours=1)
 
@@ -53,7 +49,7 @@ def is_signed_by(certificate: x509.Certificate, issuer: x509.Certificate) -> boo
     """Return whether issuer name and signature match. Validity and constraints are not checked."""
     try:
         certificate.verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+    except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
         return False
     return True
 
@@ -100,7 +96,7 @@ def find_validity_error(certificate: x509.Certificate) -> str:
     return ""
 
 
-def find_extension(certificate: x509.Certificate, kind: Callable[..., T]) -> T | None:
+def find_extension[T: x509.ExtensionType](certificate: x509.Certificate, kind: Callable[..., T]) -> T | None:
     """Return the value of a certificate's X.509 extension of the class `kind`; None if it has none."""
     try:
         return certificate.extensions.get_extension_for_class(kind).value  # type: ignore[arg-type]

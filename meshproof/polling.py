@@ -2,20 +2,17 @@
 
 from collections.abc import Callable
 from datetime import timedelta
-from typing import TypeVar
 
 from tenacity import RetryCallState, Retrying, nap, stop_after_attempt, stop_after_delay, wait_fixed, wait_incrementing
 from tenacity.wait import wait_base
 
 from meshproof.logs import describe_error, log
 
-T = TypeVar("T")
-
 POLL_BACKOFF = wait_incrementing(start=0.1, increment=0.05, max=0.5)
 """Seconds between polls. Short at first, because most changes take effect immediately."""
 
 
-def poll(
+def poll[T](
     fetch: Callable[[], T],
     *,
     until: Callable[[T], bool] = bool,

@@ -1,7 +1,5 @@
 """Detect the optional dependencies (extras in pyproject.toml) that a feature needs."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 

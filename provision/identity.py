@@ -112,7 +112,7 @@ def _cluster_uid(handle: ClusterHandle, cni: Cni) -> str:
             raise _cni_mismatch(handle, cni)
     try:
         return str(namespace["metadata"]["uid"])
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         raise UnreachableError(
             "the server is not a Kubernetes API server",
             where=cluster.description,

@@ -1,13 +1,10 @@
 """Provision an environment in three stages: infrastructure, bootstrap, add-ons. See docs/guides/provisioning.md."""
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
 
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.plan import CloudOutageSettings, Cni
@@ -34,10 +31,11 @@ from meshproof.provision.outages.journal import JOURNAL_FILE, Journal
 from meshproof.provision.pki import generate_ssh_key
 from meshproof.provision.provider import STAGES
 from meshproof.provision.steps import StepRunner, require_tools
-
-if TYPE_CHECKING:
-    from meshproof.provision.environment.model import Environment
-    from meshproof.provision.progress import Progress
+lazy from meshproof.provision.environment.model import Environment
+lazy from meshproof.provision.infrastructure.aws.stage import AwsInfrastructure
+lazy from meshproof.provision.infrastructure.azure.stage import AzureInfrastructure
+lazy from meshproof.provision.infrastructure.ssh import SshInfrastructure
+lazy from meshproof.provision.progress import Progress
 
 INFRASTRUCTURE, BOOTSTRAP, ADDONS = STAGES
 
@@ -184,14 +182,9 @@ class Pipeline:
 
     def _infrastructure(self) -> Infrastructure:
         if isinstance(self.settings, AwsSettings):
-            from meshproof.provision.infrastructure.aws.stage import AwsInfrastructure
-
             return AwsInfrastructure(self.plan, self.settings, self.state, self.runner)
         if isinstance(self.settings, AzureSettings):
-            from meshproof.provision.infrastructure.azure.stage import AzureInfrastructure
-
             return AzureInfrastructure(self.plan, self.settings, self.state, self.runner)
-        from meshproof.provision.infrastructure.ssh import SshInfrastructure
 
         assert self.environment.ssh, "check_provider requires it"
         return SshInfrastructure(self.plan.name, self.settings, self.environment.ssh, self.state, self.runner)

@@ -1,7 +1,5 @@
 """Process identity that can be stored in a file, on Linux and macOS."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 

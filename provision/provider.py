@@ -1,12 +1,10 @@
 """The interface and registry of environment providers, and the handling of `--env` and `--allow-disruption`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol, cast
+from typing import Protocol, cast
 
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.model.suggestions import did_you_mean
@@ -15,12 +13,11 @@ from meshproof.provision.errors import EnvironmentSpecError, ProvisionError
 from meshproof.provision.extras import require_extra
 from meshproof.provision.lab_options import DEFAULT_LAB_PROFILE, LAB_PROFILES
 from meshproof.provision.progress import Progress
-
-if TYPE_CHECKING:
-    from meshproof.model.facts import CloudNetworks
-    from meshproof.provision.environment.model import Environment
-    from meshproof.provision.outages import Outages
-    from meshproof.provision.outages.guard import Guard
+lazy from meshproof.model.facts import CloudNetworks
+lazy from meshproof.provision.environment.file import load_environment
+lazy from meshproof.provision.environment.model import Environment
+lazy from meshproof.provision.outages import KUBERNETES_MODES, PARTITION_MODES, Outages
+lazy from meshproof.provision.outages.guard import Guard
 
 LAB = "lab"
 STAGES = ("infrastructure", "bootstrap", "add-ons")
@@ -100,8 +97,6 @@ def resolve_environment(spec: str) -> Environment:
         EnvironmentSpecError: it is neither a file nor a lab profile.
         EnvironmentFileError: the file is invalid.
     """
-    from meshproof.provision.environment.file import load_environment  # here, because pydantic takes 0.1 s to import
-
     kind, colon, profile = spec.partition(":")
     if kind == LAB:
         profile = profile if colon else DEFAULT_LAB_PROFILE
@@ -139,7 +134,6 @@ def allow_disruption(fleet: Fleet, token: str) -> Fleet:
             expected=f"the name of this environment, {fleet.plan.name}",
             remedy="check that --env selects the environment that you intend to disrupt",
         )
-    from meshproof.provision.outages import KUBERNETES_MODES, PARTITION_MODES
 
     modes = KUBERNETES_MODES if Capability.DATABASE_PODS in fleet.capabilities else frozenset()
     if fleet.partition_image:

@@ -1,7 +1,5 @@
 """Build non-interactive ssh command lines with strict host key checking and no agent forwarding."""
 
-from __future__ import annotations
-
 import shlex
 from ipaddress import IPv4Address
 from pathlib import Path

@@ -3,8 +3,6 @@
 The runner keeps no record of what is done. Steps are idempotent, so resuming is running them again.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex
@@ -21,7 +19,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 from tenacity import wait_exponential
 
@@ -35,7 +33,6 @@ from meshproof.provision.errors import CompoundError, ProvisionError
 if TYPE_CHECKING:
     from meshproof.provision.progress import Progress
 
-T = TypeVar("T")
 
 LOG_TAIL_LINES = 15
 
@@ -106,7 +103,7 @@ class StepContext:
             raise StepTimeoutError(f"timed out after {self.timeout:g} s{waiting_for and ' waiting for '}{waiting_for}")
         return seconds
 
-    def wait_for(self, what: str, fetch: Callable[[], T | None], *, interval: float = 2.0) -> T:
+    def wait_for[T](self, what: str, fetch: Callable[[], T | None], *, interval: float = 2.0) -> T:
         """Call `fetch` until its result is truthy and return that, backing off to `interval` seconds.
 
         Raises:
@@ -171,7 +168,7 @@ class StepContext:
 
 
 @dataclass(frozen=True)
-class Step(Generic[T]):
+class Step[T]:
     """One idempotent unit of work.
 
     Attributes:
@@ -199,7 +196,7 @@ class StepRunner:
     logs: Path
     progress: Progress
 
-    def run(self, steps: Iterable[Step[T]]) -> list[T]:
+    def run[T](self, steps: Iterable[Step[T]]) -> list[T]:
         """Run the steps and return their results in the order given. Nothing is still running afterwards.
 
         A failure skips the rest of its scope; the other scopes finish.
@@ -232,7 +229,7 @@ class StepRunner:
             raise errors[0] if len(errors) == 1 else CompoundError(f"{len(errors)} steps failed", errors)
         return [results[index] for index in sorted(results)]
 
-    def _run_step(self, step: Step[T], cancelled: threading.Event) -> T:
+    def _run_step[T](self, step: Step[T], cancelled: threading.Event) -> T:
         self.logs.mkdir(mode=0o700, parents=True, exist_ok=True)
         stem = re.sub(r"[^\w.]+", "-", f"{step.scope} {step.name}").strip("-").lower()
         context = StepContext(self.logs / f"{stem}.log", step.timeout, cancelled)

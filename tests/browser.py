@@ -1,7 +1,5 @@
 """Drive headless Chromium through the Chrome DevTools Protocol."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

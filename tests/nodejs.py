@@ -1,14 +1,12 @@
-"""Node.js for the tests of the Allure report. Debian 12's is too old, so a bare machine gets conda-forge's."""
+"""Node.js for the tests of the Allure report. Debian's is too old, so a bare machine gets conda-forge's."""
 
 import os
 import shutil
 from contextlib import suppress
 
-from meshproof.reporting.allure.page import require_node
+from meshproof.reporting.allure.page import MIN_NODE_VERSION, require_node
 from meshproof.reporting.errors import ReportError
 from tests.conda import path_with
-
-VERSION = "22"
 
 
 def path_with_node() -> str:
@@ -17,4 +15,4 @@ def path_with_node() -> str:
         require_node()
         if shutil.which("npm"):
             return os.environ["PATH"]
-    return path_with("nodejs", VERSION)
+    return path_with("nodejs", str(MIN_NODE_VERSION))

@@ -18,11 +18,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        include:
-          - {python: "3.11", targets: check dist}
-          - {python: "3.11", targets: coverage}
-          - {python: "3.14", targets: test}
-          - {python: "3.11", targets: test-clouds ARGS="-n 0 -k test_create_outage_heal_and_delete"}
+        targets:
+          - check dist
+          - coverage
+          - test-clouds ARGS="-n 0 -k test_create_outage_heal_and_delete"
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:
@@ -31,8 +30,8 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - name: Allow user namespaces for tests/namespaces
-        if: matrix.targets == 'test' || matrix.targets == 'coverage'
+        if: matrix.targets == 'coverage'
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
-      - run: make ${{ matrix.targets }} PYTHON=python
+      - run: make ${{ matrix.targets }}

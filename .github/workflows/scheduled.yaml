@@ -30,6 +30,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: make ${{ matrix.arguments }}
       - if: always()
         uses: actions/upload-artifact@v5

@@ -1,5 +1,5 @@
 # In the root of a clone: docker build -f examples/deploy/Dockerfile -t REGISTRY/meshproof:TAG .
-ARG BASE=python:3.13-slim-trixie
+ARG BASE=python:3.15-slim-trixie
 
 FROM ${BASE} AS build
 WORKDIR /src

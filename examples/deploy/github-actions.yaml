@@ -25,11 +25,11 @@ jobs:
 
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
 
       - uses: actions/setup-node@v6 # for Allure
         with:
-          node-version: "22"
+          node-version: "26"
 
       - name: Install
         run: pip install -c vendor/meshproof/requirements.txt './vendor/meshproof[aws,capture,figures]'

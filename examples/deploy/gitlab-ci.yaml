@@ -1,7 +1,7 @@
 # Include in .gitlab-ci.yml of a PRIVATE project that has prod.yaml, and meshproof as the submodule vendor/meshproof.
 # Then add a pipeline schedule. See docs/guides/ci.md for the variables.
 meshproof:
-  image: python:3.13-trixie # not slim, which lacks ssh-keygen
+  image: python:3.15-trixie # not slim, which lacks ssh-keygen
   rules:
     - if: $CI_PIPELINE_SOURCE == "schedule" || $CI_PIPELINE_SOURCE == "web"
   resource_group: meshproof-prod
@@ -14,7 +14,8 @@ meshproof:
     paths: ["reports/2*"]
     when: always
   before_script:
-    - apt-get update && apt-get install -y --no-install-recommends nodejs npm # for Allure
+    # For Allure. Debian's Node.js is too old.
+    - curl -fsSL https://nodejs.org/dist/v26.15.1/node-v26.15.1-linux-x64.tar.xz | tar -xJ -C /usr/local --strip-components=1
     - pip install -c vendor/meshproof/requirements.txt './vendor/meshproof[aws,capture,figures]'
   script:
     - |

@@ -122,7 +122,7 @@ bulk_bytes: 10000000         # size of a bulk transfer between two regions
 # egress: {address: 198.51.100.10, port: 80}
 
 probes:
-  image: python:3.12-slim    # or a mirror of it in your own registry
+  image: python:3.15-slim    # or a mirror of it in your own registry
   namespace: meshproof
   host_network: true
   capture: false             # true lets host-network probe pods capture and craft packets (NET_RAW)

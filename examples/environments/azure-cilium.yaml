@@ -109,7 +109,7 @@ budgets:
 bulk_bytes: 10000000         # size of a bulk transfer between two regions
 
 probes:
-  image: python:3.12-slim
+  image: python:3.15-slim
   namespace: meshproof
   host_network: true
   capture: false

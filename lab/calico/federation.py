@@ -16,8 +16,6 @@ with Typha's kubeconfigs, and keeps its cache when a connection is lost. Unlike 
 instead of Endpoints, and watches remote clusters only while a federated Service exists.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl
@@ -28,7 +26,7 @@ from datetime import UTC, datetime
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 import yaml
 
@@ -89,7 +87,7 @@ class RemoteAccess:
     token: str = field(repr=False)
 
 
-_Connection: TypeAlias = tuple[RemoteAccess, str]
+type _Connection = tuple[RemoteAccess, str]
 """A remote cluster's credentials, and the network namespace to connect from."""
 
 

@@ -11,7 +11,7 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
-from typing import Any, TypeAlias
+from typing import Any
 
 from meshproof.lab.calico.resources import (
     BLOCK_AFFINITIES,
@@ -43,8 +43,8 @@ log = logging.getLogger(__name__)
 WRITE_DELAY_S = 0.1
 RETRY_DELAY_S = 1.0
 
-BlockSpec: TypeAlias = dict[str, Any]
-Edit: TypeAlias = Callable[[BlockSpec], None]
+type BlockSpec = dict[str, Any]
+type Edit = Callable[[BlockSpec], None]
 
 
 class NoAddressError(Exception):

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
-from typing import Any, TypeVar
+from typing import Any
 
 from meshproof.lab.calico.selector import Predicate, parse_selector
 from meshproof.lab.kube.objects import KubeObject, Resource
@@ -152,9 +152,6 @@ class CalicoCluster:
     passwords: tuple[tuple[SecretKeyRef, str], ...] = field(default=(), repr=False)
 
 
-Value = TypeVar("Value")
-
-
 def read_node(obj: KubeObject) -> CalicoNode:
     """Parse a Kubernetes Node. Raises BadObjectError if an address annotation is missing or invalid."""
     with wrap_parse_errors(obj):
@@ -248,7 +245,7 @@ def read_block_affinity(obj: KubeObject) -> BlockAffinity | None:
         return BlockAffinity(name=obj["metadata"]["name"], node=spec["node"], cidr=IPv4Network(spec["cidr"]))
 
 
-def read_all(
+def read_all[Value](
     read: Callable[[KubeObject], Value | None],
     objects: Iterable[KubeObject],
     on_error: Callable[[BadObjectError], Any],

@@ -7,12 +7,12 @@ have a separate parser, so that a bug in one cannot mask the same bug in the oth
 
 from collections.abc import Callable, Mapping
 from functools import cache
-from typing import Any, TypeAlias
+from typing import Any
 
 from lark import Lark, LarkError, Tree
 
-Labels: TypeAlias = Mapping[str, str]
-Predicate: TypeAlias = Callable[[Labels], bool]
+type Labels = Mapping[str, str]
+type Predicate = Callable[[Labels], bool]
 
 _GRAMMAR = r"""
     ?any: all ("||" all)*

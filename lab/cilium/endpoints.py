@@ -1,7 +1,5 @@
 """Maintain a CiliumEndpoint for each pod of a node, and allocate a CiliumIdentity for each label set."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

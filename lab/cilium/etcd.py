@@ -6,8 +6,6 @@ deadline, and all failures raise `EtcdError`.
 Only the generated messages of aetcd are used: its client has no TLS and cannot connect from another network namespace.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncGenerator, Iterable, Sequence
@@ -134,7 +132,7 @@ class EtcdClient:
         for start in range(0, len(operations), BATCH):
             await self._call("KV/Txn", success=operations[start : start + BATCH])
 
-    async def watch(self, prefixes: Iterable[str], revision: int) -> AsyncGenerator[tuple[KeyEvent, ...], None]:
+    async def watch(self, prefixes: Iterable[str], revision: int) -> AsyncGenerator[tuple[KeyEvent, ...]]:
         """Yield batches of events for these prefixes from `revision` on, until the caller closes the generator.
 
         Raises:
@@ -214,8 +212,8 @@ class EtcdClient:
 def _uncancel_task() -> None:
     """Clear the cancellation requests that grpclib leaves on the current task.
 
-    grpclib wakes the task of a failed call by cancelling it, sometimes twice, and never uncancels it. In early Python
-    3.11 releases, `asyncio.timeout` would then treat the task's next timeout as a cancellation and end it silently.
+    grpclib wakes the task of a failed call by cancelling it, sometimes twice, and never uncancels it. asyncio uses
+    the number of requests to tell a timeout from a cancellation.
     """
     task = asyncio.current_task()
     while task is not None and task.cancelling():

@@ -9,7 +9,6 @@ import logging
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from meshproof.lab.cilium import keys
 from meshproof.lab.cilium.connection import EtcdError, EtcdRequestError, EtcdTarget, TlsCredentials
@@ -19,7 +18,6 @@ from meshproof.lab.cilium.state import Labels, NodeEntry, RemoteState
 
 log = logging.getLogger(__name__)
 
-_Value = TypeVar("_Value")
 
 RETRY_MIN_S = 0.05
 RETRY_MAX_S = 0.5
@@ -121,10 +119,7 @@ class RemoteClusterSync:
             self._client.close()
 
     def disconnect(self) -> None:
-        """Close the connection and make `run` return.
-
-        Cancelling `run` is not enough: up to Python 3.11, `asyncio.wait_for` can swallow the cancellation.
-        """
+        """Close the connection and make `run` return."""
         self._stopped = True
         self.reconnect()
 
@@ -259,7 +254,7 @@ async def _await_keys(client: EtcdClient, prefix: str, required: set[str]) -> Ma
     raise AssertionError("a watch can only end with an error")
 
 
-def _set(cache: dict[str, _Value], key: str, value: _Value | None) -> None:
+def _set[Value](cache: dict[str, Value], key: str, value: Value | None) -> None:
     if value is None:
         cache.pop(key, None)
     else:

@@ -74,7 +74,7 @@ def read_settings(text: str) -> EtcdSettings:
     try:
         document = yaml.safe_load(text)
         endpoints = tuple(map(str, document["endpoints"]))
-    except (yaml.YAMLError, LookupError, TypeError):
+    except yaml.YAMLError, LookupError, TypeError:
         endpoints = ()
     if not endpoints:
         raise SettingsError("no endpoints are configured")

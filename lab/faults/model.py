@@ -118,7 +118,7 @@ def _contains(value: Any, patch: Any) -> bool:
     if isinstance(patch, dict):
         return all(_contains((value or {}).get(key), part) for key, part in patch.items())
     if isinstance(patch, list):
-        return len(value or ()) == len(patch) and all(map(_contains, value or (), patch))
+        return len(value or ()) == len(patch) and all(map(_contains, value or (), patch, strict=False))
     return bool(value == patch)
 
 
@@ -245,7 +245,7 @@ class Fault:
     hop: str = ""
     names: tuple[str, ...] = ()
     left_out: SetupStep | None = None
-    parts: tuple["Fault", ...] = ()
+    parts: tuple[Fault, ...] = ()
 
     @property
     def harm(self) -> tuple[str, ...]:

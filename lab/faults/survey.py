@@ -104,7 +104,9 @@ def _frozen_processes(
         workload = (workload_of(pod) or program) if pod else program
         label = program if workload in (program, node.name) else f"{program}-of-{workload}"
         # A static pod is named after its component and its node.
-        names = (node.name, pod["metadata"]["name"].removesuffix(f"-{node.name}")) if pod else (node.name,)
+        names: tuple[str, ...] = (node.name,)
+        if pod:
+            names = (*names, pod["metadata"]["name"].removesuffix(f"-{node.name}"))
         if pod and workload in single_pods:
             names = (*names, workload)
         step = hang_process(node, program, pod_uid=uid)

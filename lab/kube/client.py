@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
-from typing import Any, Self, TypeAlias
+from typing import Any, Self
 
 import aiohttp
 
@@ -26,7 +26,7 @@ from meshproof.lab.runtime.kernel import KernelError
 
 log = logging.getLogger(__name__)
 
-Handler: TypeAlias = Callable[["Change"], None]
+type Handler = Callable[["Change"], None]
 
 REQUEST_TIMEOUT_S = 30.0
 REQUEST_CONNECTIONS = 8
@@ -289,7 +289,7 @@ class ApiClient:
             raise _unreachable(name, error) from error
 
 
-Clients: TypeAlias = Mapping[tuple[str, ApiIdentity], ApiClient]
+type Clients = Mapping[tuple[str, ApiIdentity], ApiClient]
 """API clients by region and identity."""
 
 

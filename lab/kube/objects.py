@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, TypeAlias
+from typing import Any
 
-KubeObject: TypeAlias = dict[str, Any]
+type KubeObject = dict[str, Any]
 
 
 def timestamp(moment: datetime) -> str:

@@ -22,7 +22,7 @@ from meshproof.lab.kubeadm.rootfs import COREDNS, KUBERNETES
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.lab_options import IMAGES_VARIABLE
 
-PYTHON = "docker.io/library/python:3.12-slim"  # the default probe image, by name only
+PYTHON = "docker.io/library/python:3.15-slim"  # the default probe image, by name only
 
 _NAME = "io.containerd.image.name"
 _ENVIRONMENT = ("PATH=/usr/local/bin:/usr/sbin:/usr/bin", "GOMAXPROCS=1", "GOGC=300")

@@ -7,8 +7,6 @@ A NetworkPolicy selects only local pods by label, and a remote pod CIDR would ad
 The database's policy therefore has an `ipBlock` for each allowed pod of the other clusters.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -18,6 +18,10 @@ from importlib.metadata import distribution
 from pathlib import Path
 
 from filelock import FileLock
+lazy import requests
+lazy from rattler import Channel
+lazy from rattler.package_streaming import extract
+lazy from urllib3 import Retry
 
 from meshproof.concurrency import map_concurrently
 from meshproof.lab.database.standin import POSTGRESQL
@@ -179,7 +183,6 @@ def _install_conda(work: Path, step: StepContext) -> None:
 
 
 def _unpack(work: Path, step: StepContext, package: str) -> None:
-    from rattler.package_streaming import extract
 
     archive, unpacked = work / "downloads" / package, work / "conda" / package
     if unpacked.exists():
@@ -193,9 +196,6 @@ def _unpack(work: Path, step: StepContext, package: str) -> None:
 
 
 def _download(archive: Path, step: StepContext) -> None:
-    import requests
-    from rattler import Channel
-    from urllib3 import Retry
 
     channel = Channel(os.environ.get("MESHPROOF_CONDA_CHANNEL") or "conda-forge")
     step.log(f"downloading {archive.name}")

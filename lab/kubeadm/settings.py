@@ -1,7 +1,5 @@
 """Settings that the launcher passes to a kubeadm lab."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, dataclass
 from enum import StrEnum

@@ -29,6 +29,7 @@ from meshproof.model.plan import Cni
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.steps import Step, StepContext, StepRunner
+lazy from meshproof.lab.cluster.verifier import verifier_roles
 
 _APPLY = ("kubectl", "apply", "--server-side", "--force-conflicts", "--validate=false", "--filename=-")
 
@@ -43,8 +44,6 @@ def install(folder: LabFolder) -> None:
 
 def objects(topology: LabTopology, region: LabRegion, secrets: list[KubeObject]) -> list[KubeObject]:
     """Return a region's RBAC, storage, simulated CNI, Secret, database and sample pod objects in creation order."""
-    from meshproof.lab.cluster.verifier import verifier_roles  # slow to import, which would delay the nodes
-
     plan = database_of(topology.plan)
     db_ns = plan.namespace(region.name)
     samples = [(node, number + 1) for node in region.nodes for number in range(topology.pods_per_node)]

@@ -7,8 +7,6 @@ from a node to its pods is not filtered, as in Calico and Cilium. Pods without p
 For debugging, chains are named by direction and veth (`egress-DEVICE`), and rules have counters and name their policy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum

@@ -16,7 +16,6 @@ from pathlib import Path
 NETNS_DIR = Path("/run/netns")
 
 _CURRENT_NETNS = "/proc/thread-self/ns/net"
-_CLONE_NEWNET = 0x40000000
 _MS_BIND = 0x1000
 _MNT_DETACH = 2
 _SIOCSIFFLAGS = 0x8914
@@ -44,7 +43,7 @@ def create(name: str) -> None:
     os.close(os.open(target, os.O_RDONLY | os.O_CREAT | os.O_EXCL, 0o444))
     original_fd = os.open(_CURRENT_NETNS, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        _call("unshare", target, _CLONE_NEWNET)
+        _call("unshare", target, os.CLONE_NEWNET)
         try:
             _call("mount", target, _CURRENT_NETNS.encode(), bytes(target), b"none", _MS_BIND, None)
             loopback_up()
@@ -114,14 +113,11 @@ def command(name: str, argv: Sequence[str]) -> list[str]:
 
 
 def _setns(fd: int, target: os.PathLike[str] | str) -> None:
-    _call("setns", target, fd, _CLONE_NEWNET)
+    _call("setns", target, fd, os.CLONE_NEWNET)
 
 
 def _call(function: str, target: os.PathLike[str] | str, *arguments: object) -> None:
-    """Call a libc function by name, and raise OSError with `target` as its file name on failure.
-
-    libc is used because `os.setns` and `os.unshare` require Python 3.12.
-    """
+    """Call a libc function by name, and raise OSError with `target` as its file name on failure."""
     if getattr(_libc, function)(*arguments) != 0:
         error = ctypes.get_errno()
         raise OSError(error, f"{function}: {os.strerror(error)}", os.fspath(target))

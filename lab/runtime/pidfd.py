@@ -1,6 +1,6 @@
 """Process file descriptors (Linux 5.3); see pidfd_open(2).
 
-Python omits `os.pidfd_open` if it was built with older kernel headers, as conda-forge's 3.14.8 is.
+Python omits `os.pidfd_open` if it was built with older kernel headers, as conda-forge's 3.15.1 is.
 """
 
 import ctypes

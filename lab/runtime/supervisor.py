@@ -4,8 +4,6 @@ It exits when the launcher's pipe closes, on SIGTERM or SIGINT, or when a daemon
 produce wrong verdicts. The kernel then kills all other processes in the PID namespace.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import resource

@@ -150,7 +150,7 @@ def export_baseline(commit: str) -> Checkout:
         return replace(checkout, commit=checkout.run("git", "rev-parse", "HEAD").output[:7])
     try:
         commit = CURRENT.run("git", "rev-parse", "--verify", f"{commit}^{{commit}}").output.strip()
-    except (BenchError, FileNotFoundError):
+    except BenchError, FileNotFoundError:
         raise BenchError(
             f"the baseline commit {commit[:7]} is not in {CURRENT.root}; use a git clone with the full history "
             "(git fetch --unshallow)"

@@ -27,7 +27,7 @@ from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any, TypeAlias
+from typing import Any
 from zlib import crc32
 
 import yaml
@@ -111,10 +111,10 @@ SUITE_TIMEOUT = timedelta(minutes=10)
 NO_VERDICT = {Outcome.NOT_APPLICABLE.value, Outcome.NOT_COVERED.value, Outcome.NOT_TESTED.value}
 NOT_FAILING = NO_VERDICT | {Outcome.MET.value, Outcome.WAIVED.value}
 
-LabKind: TypeAlias = tuple[str, bool]
+type LabKind = tuple[str, bool]
 """A lab's profile, and whether it runs the database."""
 
-Faults: TypeAlias = dict[tuple[str, str], Fault]
+type Faults = dict[tuple[str, str], Fault]
 """Faults by (profile, name)."""
 
 

@@ -59,7 +59,7 @@ class FlowVerdict:
         """The failing layer, if any, and the evidence, as text for a finding."""
         return f"{self.layer.value}: {self.evidence}" if self.layer else self.evidence
 
-    def with_trace(self, trace: Trace) -> "FlowVerdict":
+    def with_trace(self, trace: Trace) -> FlowVerdict:
         """Return the verdict with the layer "route" if a trace shows a routing fault, unless policy denies the flow."""
         loss = analyse_trace(trace).loss
         if self.layer not in (None, FlowLayer.POLICY) and loss and loss.layer is Layer.FIB:

@@ -128,7 +128,7 @@ def analyse_trace(trace: Trace) -> TraceResult:
     return TraceResult(trace.flow, path.hops(0, FIRST_REPLY), tuple(points), loss, lost, tuple(changes.values()))
 
 
-def _most_frequent_loss(trace: Trace, path: "_Path") -> tuple[Loss | None, int]:
+def _most_frequent_loss(trace: Trace, path: _Path) -> tuple[Loss | None, int]:
     """Return where most failed attempts were lost, and their number; (None, 0) if fewer than `MIN_FAILURES`."""
     losses = Counter(path.locate(attempt) for attempt in trace.attempts if attempt.outcome is not ProbeOutcome.OPEN)
     if not losses:
@@ -139,7 +139,7 @@ def _most_frequent_loss(trace: Trace, path: "_Path") -> tuple[Loss | None, int]:
     return replace(loss, layer=_captured_layer(trace, loss)), lost
 
 
-def _analyse_without_capture(trace: Trace, probes: TtlProbes, path: "_Path") -> TraceResult:
+def _analyse_without_capture(trace: Trace, probes: TtlProbes, path: _Path) -> TraceResult:
     result = TraceResult(trace.flow, path.hops(0, FIRST_REPLY), (), None, 0, ())
     failed = [attempt.outcome for attempt in trace.attempts if attempt.outcome is not ProbeOutcome.OPEN]
     if len(failed) < MIN_FAILURES:

@@ -316,7 +316,7 @@ class _Direction:
         """
         return self._reach_receiver(self._controls, self._avoid_loss) and self._reach_receiver(self._peer, _all_pass)
 
-    def _reach_receiver(self, probes: Sequence[TtlProbe], test: Callable[[Sequence[TtlProbe], "_Test"], bool]) -> bool:
+    def _reach_receiver(self, probes: Sequence[TtlProbe], test: Callable[[Sequence[TtlProbe], _Test], bool]) -> bool:
         def reaches(probe: TtlProbe) -> bool:
             return _is_delivered(probe) or self._position(probe) is Position.RECEIVING_NODE
 
@@ -324,7 +324,7 @@ class _Direction:
             return any(map(reaches, probes))
         return test([probe for probe in probes if probe.ttl == FULL_TTL], reaches)
 
-    def _avoid_loss(self, probes: Sequence[TtlProbe], is_answered: "_Test") -> bool:
+    def _avoid_loss(self, probes: Sequence[TtlProbe], is_answered: _Test) -> bool:
         """Return whether enough of these probes were answered to rule out that they pass where the flow is lost."""
         answered = sum(map(is_answered, probes))
         if self._rate == 1:

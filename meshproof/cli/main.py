@@ -18,6 +18,7 @@ from meshproof.model.errors import MeshproofError
 from meshproof.model.suites import add_suite
 from meshproof.model.version import VERSION
 from meshproof.provision.errors import ProvisionError
+lazy from meshproof.storage.run_log import log_to_stream
 
 EXIT_BUG = 3
 """The same as pytest's internal error."""
@@ -81,8 +82,6 @@ _SUITE = click.Option(
 
 def _show_log(context: click.Context, _option: click.Parameter, level: str | None) -> None:
     if level and LOG_LEVEL not in context.meta:
-        from meshproof.storage.run_log import log_to_stream  # too slow for --help
-
         context.meta[LOG_LEVEL] = level
         context.find_root().with_resource(log_to_stream(sys.stderr, level))
 
@@ -162,8 +161,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _report_crash(error: Exception) -> None:
     """Write the traceback to a temporary file, because a command has no run folder. If that fails, print it."""
-    from meshproof.storage.run_log import log_to_stream
-
     try:
         descriptor, path = tempfile.mkstemp(prefix="meshproof-", suffix=".log")
         with os.fdopen(descriptor, "w", encoding="utf-8") as file, log_to_stream(file, "info"):

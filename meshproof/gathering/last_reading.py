@@ -5,7 +5,6 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import TypeVar
 
 from meshproof.analysis.service.state import DatabaseState
 from meshproof.logs import ignore_errors, log
@@ -20,8 +19,6 @@ from meshproof.model.unreachable import UnreachableCluster, lost_regions
 from meshproof.storage.facts import facts_file, read_facts, write_facts
 from meshproof.storage.run_folder import Run
 from meshproof.storage.unreachable import read_unreachable
-
-F = TypeVar("F")
 
 TIMEOUT = timedelta(minutes=2)
 """The wait for the last reading, beyond `database.query_timeout`. A cluster that has just gone silent can take that."""
@@ -87,10 +84,10 @@ def _later_crash(crashes: Crashes, read_at: datetime | None) -> str:
     return ""
 
 
-def _read_file(run: Run, name: str, kind: type[F]) -> F | None:
+def _read_file[F](run: Run, name: str, kind: type[F]) -> F | None:
     try:
         return read_facts(facts_file(run.facts, name), kind)
-    except (OSError, ValueError):  # the checks that need the family report that
+    except OSError, ValueError:  # the checks that need the family report that
         return None
 
 

@@ -11,7 +11,6 @@ from datetime import UTC, datetime, timedelta
 from functools import cached_property, partial
 from itertools import count
 from pathlib import Path
-from typing import TypeVar
 
 from meshproof.analysis.diagnosis.partition import NodePaths, find_dead_paths
 from meshproof.gathering import database_readiness
@@ -68,8 +67,6 @@ from meshproof.storage.run_log import read_events
 from meshproof.storage.selection import read_selection
 from meshproof.storage.serialization import from_json, to_json
 from meshproof.storage.unreachable import add_unreachable, read_unreachable
-
-F = TypeVar("F")
 
 READY_TIMEOUT = timedelta(seconds=90)
 
@@ -488,7 +485,7 @@ def _lock_probe_set(run: Run) -> AbstractContextManager[object]:
     return lock_file(run.folder / ".probes.lock")
 
 
-def _gathered(run: Run, family: str, kind: type[F]) -> F | None:
+def _gathered[F](run: Run, family: str, kind: type[F]) -> F | None:
     path = facts_file(run.facts, family)
     return read_facts(path, kind) if path.exists() else None
 

@@ -20,6 +20,7 @@ from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.journal import Journal, run_journal, run_journals
 from meshproof.provision.outages.probe_pods import DeleteProbePods
+lazy from meshproof.probes.database.cockroachdb.adapter import CockroachDB
 
 
 def journal_probes(fleet: Fleet, run: str, *, heal_earlier: bool = True) -> Journal:
@@ -79,7 +80,6 @@ def check_database(fleet: Fleet, *, verbose: bool) -> list[Diagnostic]:
 
 
 def _try_reads(clusters: Clusters, tunnels: Tunnels, *, verbose: bool) -> Iterator[Diagnostic]:
-    from meshproof.probes.database.cockroachdb.adapter import CockroachDB  # psycopg is slow to load
 
     tunnels.start()
     attempts, grants = CockroachDB(clusters.fleet, tunnels, member_cache(clusters)).try_reads()

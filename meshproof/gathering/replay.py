@@ -5,7 +5,6 @@ from collections.abc import Collection
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
-from typing import TypeVar
 
 from pydantic import ValidationError
 
@@ -25,14 +24,12 @@ from meshproof.storage.manifest import Provenance, verify_manifest, write_manife
 from meshproof.storage.run_folder import Run
 from meshproof.storage.serialization import to_json
 
-F = TypeVar("F")
-
 
 class RecordingError(MeshproofError):
     """A recording is missing, modified or in an unsupported format."""
 
 
-def read_recorded(path: Path, kind: type[F]) -> F:
+def read_recorded[F](path: Path, kind: type[F]) -> F:
     """Read a file of a recording. Raises OSError, or RecordingError if it does not have this version's format."""
     try:
         return read_facts(path, kind)
@@ -80,7 +77,7 @@ class Recording:
         """Remove other teams' policies from recorded facts, so that the verdicts are those of a live run."""
         try:
             policies = read_facts(path, Policies)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return  # the checks that need the family report that
         restricted = restrict_policies(policies, self._fleet)
         if (restricted.objects, restricted.endpoints) != (policies.objects, policies.endpoints):
@@ -113,7 +110,7 @@ class Recording:
     def _client_denial(self) -> str:
         try:
             policies = read_facts(facts_file(self._folder / "facts", "policies"), Policies)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return ""
         obstacles = ProbeTraffic(self._fleet, policies).client_obstacles.values()
         return next((f"{obstacle.owner_action}: {obstacle.problem}" for obstacle in obstacles if obstacle.fatal), "")

@@ -359,7 +359,7 @@ class Cluster:
             return not json.loads(self._send("POST", SELF_REVIEWS, {}, review).data)["status"]["allowed"]
         except ApiError as failure:
             return not (failure.transient or failure.status == HTTPStatus.FORBIDDEN)
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             return False
 
     @contextmanager

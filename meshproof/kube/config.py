@@ -9,10 +9,12 @@ import os
 from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import yaml
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError, ValidationInfo, model_validator
+lazy from kubernetes.config import ConfigException
+lazy from kubernetes.config.kube_config import KubeConfigMerger
 
 from meshproof.kube.errors import KubeconfigError
 from meshproof.kube.redaction import register
@@ -122,9 +124,6 @@ class ContextSettings(KubeconfigSection):
     user: str = ""
 
 
-S = TypeVar("S", bound=KubeconfigSection)
-
-
 @dataclass(frozen=True)
 class Kubeconfig:
     """Merged kubeconfig files. An entry is validated when it is used: a broken one does not affect other contexts.
@@ -155,7 +154,7 @@ class Kubeconfig:
         name = self.context(context).user
         return self._entry(UserSettings, "user", name) if name else UserSettings.model_validate({})
 
-    def _entry(self, model: type[S], section: str, name: str) -> S:
+    def _entry[S: KubeconfigSection](self, model: type[S], section: str, name: str) -> S:
         if (section, name) not in self.entries:
             raise KubeconfigError(f"has no {section} {name!r}")
         content, directory = self.entries[section, name]
@@ -185,8 +184,6 @@ def read_kubeconfig(path: str | Path) -> Kubeconfig:
     Raises:
         KubeconfigError: the message continues a sentence that begins with the path.
     """
-    from kubernetes.config.kube_config import KubeConfigMerger  # slow to import, and replays do not need it
-
     names = dict.fromkeys((str(path), *str(path).split(os.pathsep)))
     files = [Path(name).absolute() for name in map(os.path.expanduser, names) if os.access(name, os.F_OK)]
     if not files:
@@ -207,8 +204,6 @@ def read_kubeconfig(path: str | Path) -> Kubeconfig:
 
 def _merge(merger: Any, file: Path) -> None:
     """Add a file to a `KubeConfigMerger`. As in kubectl, it may be empty, but must not use a name twice."""
-    from kubernetes.config import ConfigException
-
     try:
         merger.load_config(str(file))
         for section in SECTIONS:
@@ -223,7 +218,7 @@ def _merge(merger: Any, file: Path) -> None:
     except (yaml.YAMLError, ValueError) as error:
         mark = getattr(error, "problem_mark", None)
         raise KubeconfigError("is not YAML" + (f" ({file.name}, line {mark.line + 1})" if mark else "")) from None
-    except (AttributeError, TypeError, KeyError):
+    except AttributeError, TypeError, KeyError:
         raise KubeconfigError("is not a kubeconfig") from None
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, TypeAlias
+from typing import Any
 
 import websocket
 
@@ -16,7 +16,7 @@ from meshproof.kube.errors import DeadlineExceeded, ExecFailed, KubeconfigError
 from meshproof.kube.redaction import redact
 from meshproof.kube.transport import Transport, retry_after, status_message
 
-StdoutHandler: TypeAlias = Callable[[bytes], bytes]
+type StdoutHandler = Callable[[bytes], bytes]
 """Called with each chunk of a running command's stdout; what it returns is written to stdin."""
 
 STDIN, STDOUT, STDERR, STATUS = range(4)
@@ -142,7 +142,7 @@ def _timeout(deadline: float) -> Iterator[float]:
         if (seconds := deadline - time.monotonic()) <= 0:
             raise TimeoutError
         yield seconds
-    except (websocket.WebSocketTimeoutException, TimeoutError):
+    except websocket.WebSocketTimeoutException, TimeoutError:
         raise DeadlineExceeded("the exec stream timed out") from None
     except websocket.WebSocketBadStatusException as error:
         message = f"exec refused with {error.status_code}: {status_message(error.resp_body or b'')}"

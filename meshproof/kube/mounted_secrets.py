@@ -87,5 +87,5 @@ def _certificate_problem(stem: str, entries: dict[str, str], ca_file: Path) -> s
 def _is_key_of(certificate: x509.Certificate, key: str) -> bool:
     try:
         return load_pem_private_key(b64decode(key), password=None).public_key() == certificate.public_key()
-    except (TypeError, ValueError):  # the message might contain key material
+    except TypeError, ValueError:  # the message might contain key material
         return False

@@ -68,7 +68,7 @@ class MultiplexedStream:
         try:
             if self._stream and self.usable:
                 self._exchange_keepalive(self._stream, deadline_in(KEEPALIVE_TIMEOUT))
-        except (ExecFailed, DeadlineExceeded, OSError):
+        except ExecFailed, DeadlineExceeded, OSError:
             self.close()
         finally:
             self._changed.release()

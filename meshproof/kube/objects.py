@@ -3,10 +3,10 @@
 import json
 from collections.abc import Callable, Collection, Mapping
 from functools import lru_cache
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
-KubeObject: TypeAlias = dict[str, Any]
-Transform: TypeAlias = Callable[[KubeObject], KubeObject]
+type KubeObject = dict[str, Any]
+type Transform = Callable[[KubeObject], KubeObject]
 
 
 class ObjectList(NamedTuple):

@@ -5,7 +5,6 @@ import time
 from collections.abc import Callable
 from datetime import timedelta
 from http import HTTPStatus
-from typing import TypeVar
 
 from tenacity import RetryCallState, Retrying, wait_exponential, wait_random
 
@@ -13,8 +12,6 @@ from meshproof.kube.errors import ApiNotListening, ApiUnreachable, ClusterUnreac
 from meshproof.model.fleet import DEFAULT_REQUEST_TIMEOUT
 from meshproof.model.verdict import GapReason
 from meshproof.polling import log_retry
-
-T = TypeVar("T")
 
 ATTEMPTS = 4
 """The attempts at a request whose own failure, such as a 500 or a broken stream, may well be permanent."""
@@ -52,7 +49,7 @@ class RequestPolicy:
         """Stop waiting for the server. Requests are still repeated a few times, so that cleanup can succeed."""
         self.deadline = -math.inf
 
-    def call(self, attempt: Callable[[], T], *, idempotent: bool = True) -> T:
+    def call[T](self, attempt: Callable[[], T], *, idempotent: bool = True) -> T:
         """Call `attempt`, retrying transient errors, and return its result or raise its last error.
 
         A transient error that is not retried any more gets the `gap_reason` UNOBSERVED.

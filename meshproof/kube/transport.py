@@ -7,8 +7,6 @@ Go's proxy rules, and logs in to proxies. Bodies are plain JSON, because the pac
 The package is imported on first use: that takes longer than `meshproof --help` does.
 """
 
-from __future__ import annotations
-
 import json
 import ssl
 import threading
@@ -18,11 +16,13 @@ from datetime import datetime
 from http import HTTPStatus
 from http.client import HTTPException
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 from urllib.parse import unquote, urlencode
 
 import urllib3
 import websocket
+lazy from kubernetes.client import ApiClient, ApiException, Configuration
+lazy from kubernetes.config.kube_config import KubeConfigLoader
 
 from meshproof.kube.config import read_kubeconfig
 from meshproof.kube.credentials import Credential, CredentialSource, impersonation_headers
@@ -30,9 +30,6 @@ from meshproof.kube.errors import KubeconfigError
 from meshproof.kube.proxy import checked_url, proxy_for
 from meshproof.kube.rate_limit import TokenBucket
 from meshproof.kube.redaction import redact, register
-
-if TYPE_CHECKING:
-    from kubernetes.client import ApiClient, Configuration
 
 USER_AGENT = "meshproof"
 """The HTTP User-Agent, which appears in audit logs and as the field manager."""
@@ -114,8 +111,6 @@ class Transport:
             urllib3.exceptions.HTTPError: there was no response.
             KubeconfigError: the credential could not be renewed.
         """
-        from kubernetes.client import ApiException
-
         url = self.server + path + (f"?{urlencode(query)}" if query else "")
         content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
 
@@ -195,8 +190,6 @@ class Transport:
         return self._authenticate()[0] != rejected
 
     def _new_client(self, credential: Credential) -> ApiClient:
-        from kubernetes.client import ApiClient, Configuration
-        from kubernetes.config.kube_config import KubeConfigLoader
 
         settings = Configuration(retries=False, connection_pool_maxsize=IDLE_CONNECTIONS, proxy="", no_proxy="")
         with _LOADER_LOCK, TemporaryDirectory() as private:
@@ -258,7 +251,7 @@ def status_message(body: bytes) -> str:
     text = redact(body.decode("utf-8", "replace"))
     try:
         return str(json.loads(text).get("message", ""))
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         return text[:300].strip()
 
 

@@ -2,14 +2,10 @@
 
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
-
-Facts = TypeVar("Facts")
-P = ParamSpec("P")
-Result = TypeVar("Result")
+from typing import Any, Concatenate, cast
 
 
-def cached_on_facts(
+def cached_on_facts[Facts, **P, Result](
     derive: Callable[Concatenate[Facts, P], Result],
 ) -> Callable[Concatenate[Facts, P], Result]:
     """Cache a function's results on its first argument, as `functools.cached_property` does.

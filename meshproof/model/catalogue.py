@@ -1,7 +1,5 @@
 """Load the requirement catalogue from suites/AREA/requirements.yaml. See docs/internals/catalogue.md."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, fields, replace
@@ -9,7 +7,7 @@ from enum import Enum
 from functools import cache, cached_property, partial
 from graphlib import TopologicalSorter
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import yaml
 
@@ -22,8 +20,6 @@ from meshproof.model.suites import SUITES, SuiteError, added_suites
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Finding, Outcome, Verdict, met_controls, not_applicable, not_tested
 from meshproof.model.yaml_nodes import duplicate_keys
-
-E = TypeVar("E", bound=Enum)
 
 _LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # PyYAML can be built without libyaml
 
@@ -469,7 +465,7 @@ def _names(values: Any, known: Collection[str] = ()) -> tuple[str, ...]:
     return tuple(_name(value, known) for value in _typed(list, values))
 
 
-def enum_member(kind: type[E], value: Any) -> E:
+def enum_member[E: Enum](kind: type[E], value: Any) -> E:
     """Return the member with this value. Raises CatalogueError, which lists the valid values."""
     values = [member.value for member in kind]
     if value not in values:

@@ -4,13 +4,11 @@ from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import AddressValueError, IPv4Address, IPv4Network, IPv6Address
 from itertools import accumulate
-from typing import Any, Generic, TypeAlias, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 ADDRESS_BITS = 32
 
-IpAddress: TypeAlias = IPv4Address | IPv6Address
+type IpAddress = IPv4Address | IPv6Address
 
 
 def parse_ipv4(text: str | None) -> IPv4Address | None:
@@ -58,7 +56,7 @@ def _bounds(cidr: IPv4Network) -> tuple[int, int]:
     return first, first + (1 << ADDRESS_BITS - cidr.prefixlen) - 1
 
 
-class PrefixTable(Generic[T]):
+class PrefixTable[T]:
     """A longest-prefix-match table. A prefix can have several values, kept in insertion order."""
 
     def __init__(self, entries: Iterable[tuple[IPv4Network, T]]) -> None:
@@ -86,7 +84,7 @@ class PrefixTable(Generic[T]):
         return ()
 
 
-def find_overlaps(
+def find_overlaps[T](
     entries: Iterable[tuple[IPv4Network, T]],
 ) -> list[tuple[tuple[IPv4Network, T], tuple[IPv4Network, T]]]:
     """Return every pair of entries whose CIDRs overlap, the shorter prefix first.

@@ -360,7 +360,7 @@ class Fleet:
     stand_ins: tuple[tuple[str, str], ...] = ()
     kubernetes: str = ""
     state_dir: str | None = None
-    probe_image: str = "python:3.12-slim"
+    probe_image: str = "python:3.15-slim"
     probe_namespace: str = "meshproof"
     pod_settings: PodSettings = PodSettings()
     probes_per_node: int = 1

@@ -1,7 +1,5 @@
 """The environment file's `flows` section: connections that must be open or closed."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Literal

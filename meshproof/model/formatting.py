@@ -4,13 +4,12 @@ import re
 from collections import defaultdict
 from collections.abc import Collection, Container, Hashable, Iterable
 from functools import cache
-from typing import TypeAlias, TypeVar
 
 from meshproof.model.plan import Plan
 from meshproof.model.subjects import ClusterRef, NodeRef, PathRef, PodRef, RegionRef, Subject
 from meshproof.model.verdict import Finding
 
-NodeKey: TypeAlias = tuple[str, str]
+type NodeKey = tuple[str, str]
 """(region, name). A name alone is ambiguous: a faulty mesh can use it in two clusters."""
 
 
@@ -18,10 +17,6 @@ MAX_EXCEPTIONS = 2
 """Up to this many unaffected members are listed as "all ... but X" instead of listing the affected ones."""
 
 _CONTROLS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200b-\u200f\u2028-\u202e\u2060-\u2069\ufeff]")
-
-Location = TypeVar("Location", bound=Hashable)
-Key = TypeVar("Key", bound=Hashable)
-Item = TypeVar("Item")
 
 
 def pluralize(number: int, noun: str) -> str:
@@ -68,7 +63,7 @@ def describe_members(
     return format_list([*parts, *([format_list(names)] if names else [])])
 
 
-def grouped(pairs: Iterable[tuple[Key, Item]]) -> defaultdict[Key, list[Item]]:
+def grouped[Key: Hashable, Item](pairs: Iterable[tuple[Key, Item]]) -> defaultdict[Key, list[Item]]:
     """Collect the items of (key, item) pairs by key, both in order of appearance. An unknown key has an empty list."""
     groups: defaultdict[Key, list[Item]] = defaultdict(list)
     for key, item in pairs:
@@ -76,7 +71,9 @@ def grouped(pairs: Iterable[tuple[Key, Item]]) -> defaultdict[Key, list[Item]]:
     return groups
 
 
-def group_by_location(deviations: Iterable[tuple[Location, Item]]) -> list[tuple[frozenset[Location], list[Item]]]:
+def group_by_location[Location: Hashable, Item](
+    deviations: Iterable[tuple[Location, Item]],
+) -> list[tuple[frozenset[Location], list[Item]]]:
     """Group (location, item) pairs so that items with identical sets of locations form one group.
 
     Groups are ordered by the number of pairs that they cover, descending, then by first appearance.

@@ -3,8 +3,6 @@
 Each class is a section of the environment file, and declares its keys with their types and defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import timedelta

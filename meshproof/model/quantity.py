@@ -6,16 +6,17 @@ from fractions import Fraction
 from math import ceil
 from typing import Any
 
+lazy from kubernetes import utils
+
 
 def parse_quantity(text: object) -> Fraction:
     """Return the exact value of a quantity in base units. Raises ValueError if it is invalid."""
     if type(text) in (int, float):
         return Fraction(str(text))
-    from kubernetes import utils  # slow to import
 
     try:
         return Fraction(utils.parse_quantity(str(text)))
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         raise ValueError(f"not a quantity: {text!r}") from None
 
 

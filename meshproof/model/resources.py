@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 from meshproof.logs import log
 
@@ -35,7 +34,7 @@ class SqlDatabase:
         return f"SQL database {self.name}"
 
 
-Resource: TypeAlias = KubeResource | SqlDatabase
+type Resource = KubeResource | SqlDatabase
 
 
 @dataclass(frozen=True)

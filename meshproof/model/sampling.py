@@ -10,14 +10,13 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
 from itertools import product
-from typing import Protocol, TypeAlias, TypeVar
+from typing import Protocol
 
 from meshproof.model.formatting import NodeKey, group_by_location
 
 PEERS = 8
 
-NodePair: TypeAlias = tuple[NodeKey, NodeKey]
-End = TypeVar("End")
+type NodePair = tuple[NodeKey, NodeKey]
 
 
 class OnNode(Protocol):
@@ -30,9 +29,6 @@ class OnNode(Protocol):
     @property
     def node(self) -> str:
         """The node's name."""
-
-
-Peer = TypeVar("Peer", bound=OnNode)
 
 
 @dataclass(frozen=True)
@@ -80,7 +76,7 @@ def select_pairs(sample: NodeSample | None, sources: Sequence[NodeKey], targets:
     return list(sample.pairs(sources, targets)) if sample else [(a, b) for a in sources for b in targets if a != b]
 
 
-def remote_targets(peers: Iterable[Peer], sample: NodeSample) -> dict[NodeKey, list[Peer]]:
+def remote_targets[Peer: OnNode](peers: Iterable[Peer], sample: NodeSample) -> dict[NodeKey, list[Peer]]:
     """Return each node's sampled targets in other regions, in the order of `peers`, which has one item per node."""
     by_node = {(peer.region, peer.node): peer for peer in peers}
     order = {node: index for index, node in enumerate(by_node)}
@@ -128,7 +124,7 @@ def format_share(part: int, whole: int) -> str:
     return f"{share:.{0 if share >= 1 else 2}f}%"
 
 
-def group_pairs(
+def group_pairs[End](
     sample: NodeSample | None,
     failed: Iterable[tuple[End, End]],
     probed: Iterable[tuple[End, End]],

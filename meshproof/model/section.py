@@ -4,16 +4,15 @@ pydantic validates, serializes and describes these classes. It is imported only 
 the plan, and few read a file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import MISSING, Field, dataclass, field, fields, replace
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Self, cast, dataclass_transform
+from typing import Any, ClassVar, Self, cast, dataclass_transform
 
-if TYPE_CHECKING:
-    from pydantic import GetCoreSchemaHandler, GetJsonSchemaHandler, TypeAdapter
+lazy from pydantic import GetCoreSchemaHandler, GetJsonSchemaHandler, TypeAdapter
+lazy from pydantic_core import PydanticOmit
+lazy from pydantic_core import core_schema as core
 
 
 def setting(description: str, *, default: Any = MISSING, name: str | None = None, example: Any = None) -> Any:
@@ -78,8 +77,6 @@ def keys(section: Any) -> dict[str, Field[Any]]:
 @cache
 def adapter(kind: Any) -> TypeAdapter[Any]:
     """Return pydantic's validator and serializer of a type."""
-    from pydantic import TypeAdapter
-
     return TypeAdapter(kind)
 
 
@@ -109,8 +106,6 @@ class Notation:
 
     def __get_pydantic_core_schema__(self, source: Any, handler: GetCoreSchemaHandler) -> Any:
         """Add `parse` and `format` to the type."""
-        from pydantic_core import core_schema as core
-
         validator = core.no_info_after_validator_function if self.after else core.no_info_before_validator_function
         serializer = core.plain_serializer_function_ser_schema(self.format) if self.format else None
         return validator(self.parse, handler(source), serialization=serializer)
@@ -139,8 +134,6 @@ class FromMapping:
 
     def __get_pydantic_core_schema__(self, source: Any, handler: GetCoreSchemaHandler) -> Any:
         """Validate and serialize as a mapping."""
-        from pydantic_core import core_schema as core
-
         mapping = core.dict_schema(handler.generate_schema(self.keys), handler.generate_schema(self.values))
         serializer = core.wrap_serializer_function_ser_schema(self._serialize, schema=mapping)
         return core.no_info_after_validator_function(self._items, mapping, serialization=serializer)
@@ -160,7 +153,6 @@ def _refuse(value: Any) -> Any:
 
 
 def _omit(schema: dict[str, Any]) -> dict[str, Any]:
-    from pydantic_core import PydanticOmit
 
     raise PydanticOmit
 

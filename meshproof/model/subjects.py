@@ -9,8 +9,6 @@ the places; an f-string keeps only the text:
 
 # ruff: noqa: D102 - the docstring of each class describes its constructor
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network
 from typing import Self

@@ -7,6 +7,8 @@ from ipaddress import AddressValueError, IPv4Address, IPv4Network, IPv6Network, 
 from pathlib import Path
 from typing import Annotated, Any
 
+lazy from pydantic_core import core_schema
+
 from meshproof.model.cidr import find_overlaps
 from meshproof.model.quantity import parse_bytes, parse_millicores, parse_quantity
 from meshproof.model.section import InvalidValueError, Notation
@@ -44,7 +46,7 @@ def _parse_cidr(value: Any) -> IPv4Network:
         raise InvalidValueError(
             "has an invalid prefix length", "a length from 0 to 32 after the slash, like 10.0.0.0/16"
         ) from None
-    except (AddressValueError, ValueError):
+    except AddressValueError, ValueError:
         if ":" in value:
             raise InvalidValueError(
                 "is IPv6", "an IPv4 network; dual stack needs only regions[].ipv6_pod_cidr"
@@ -127,7 +129,6 @@ class _InFolder:
             raise InvalidValueError("is in an unknown home directory", advice) from None
 
     def __get_pydantic_core_schema__(self, source: Any, handler: Any) -> Any:
-        from pydantic_core import core_schema
 
         return core_schema.with_info_before_validator_function(self._parse, handler(source))
 

@@ -355,7 +355,7 @@ class Findings:
     remarks: list[str] = field(default_factory=list)
     examined: int = 0
 
-    def add(self, other: "Findings") -> None:
+    def add(self, other: Findings) -> None:
         """Append the result of another step."""
         self.violations += other.violations
         self.gaps += other.gaps

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from meshproof.analysis.diagnosis.contradictions import Contradiction, MeshFacts, find_contradictions
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
@@ -78,8 +78,6 @@ from meshproof.storage.facts import facts_file
 from meshproof.storage.manifest import Manifest, Provenance
 from meshproof.storage.run_folder import Run, count_retries
 
-F = TypeVar("F")
-
 
 @dataclass(frozen=True)
 class Report:
@@ -114,7 +112,7 @@ class Report:
     whole_run: str = f"meshproof run {FILE}"
     database: PresentState | None = None
 
-    def family(self, name: str, default: F) -> F:
+    def family[F](self, name: str, default: F) -> F:
         """Return a family of facts, or the default if it is missing or unreadable."""
         return self._facts.read(name, type(default)) or default
 
@@ -347,7 +345,7 @@ def _check_entry(check: CheckResult, row: RequirementResult, gate: Gate) -> Chec
 def _user() -> str:
     try:
         return getpass.getuser()
-    except (KeyError, OSError):  # a container's UID need not be in /etc/passwd
+    except KeyError, OSError:  # a container's UID need not be in /etc/passwd
         return str(os.getuid())
 
 
@@ -358,7 +356,7 @@ def _commit(root: Path) -> str | None:
     command = ["git", "describe", "--always", "--abbrev=40", "--exclude=*", "--dirty"]
     try:
         process = subprocess.run(command, cwd=root, capture_output=True, text=True, timeout=5, check=True)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return None
     return process.stdout.strip()
 

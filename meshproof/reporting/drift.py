@@ -49,7 +49,7 @@ def with_drift(run: FinishedRun) -> FinishedRun:
                 drift = compare_runs(load_run(folder), run)
                 drift = replace(drift, not_compared=(*skipped, *drift.not_compared))
                 return replace(run, compliance=run.compliance.model_copy(update={"drift": drift}))
-        except (OSError, ValueError, ReportError):
+        except OSError, ValueError, ReportError:
             skipped.append(f"run {folder.name}: unfinished, damaged or from another version")
     return run
 

@@ -4,7 +4,7 @@ import hashlib
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from pydantic import ValidationError
 
@@ -14,8 +14,6 @@ from meshproof.reporting.integrity import listed_digests
 from meshproof.reporting.model import Compliance
 from meshproof.storage.facts import facts_file, read_facts
 from meshproof.storage.manifest import MANIFEST, verify_manifest
-
-F = TypeVar("F")
 
 COMPLIANCE_JSON = "compliance.json"
 
@@ -30,7 +28,7 @@ class FactReader:
         self._folder = folder
         self._families: dict[str, Any] = {}
 
-    def read(self, family: str, kind: type[F]) -> F | None:
+    def read[F](self, family: str, kind: type[F]) -> F | None:
         """Return a family of facts; None if it was not gathered or has another version's format."""
         if family not in self._families:
             self._families[family] = read_optional(facts_file(self._folder, family), kind)
@@ -49,7 +47,7 @@ class FinishedRun:
         """The environment and its plan; None if setup failed or fleet.json has another version's format."""
         return read_optional(self.folder / "fleet.json", Fleet)
 
-    def facts(self, family: str, kind: type[F]) -> F | None:
+    def facts[F](self, family: str, kind: type[F]) -> F | None:
         """Return a family of facts, as `FactReader.read` does."""
         return self._facts.read(family, kind)
 
@@ -58,11 +56,11 @@ class FinishedRun:
         return FactReader(self.folder / "facts")
 
 
-def read_optional(path: Path, kind: type[F]) -> F | None:
+def read_optional[F](path: Path, kind: type[F]) -> F | None:
     """Read a file that a report can do without; None if it is missing or invalid."""
     try:
         return read_facts(path, kind)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -4,15 +4,13 @@ import re
 from collections.abc import Iterable
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+lazy from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from meshproof.model.formatting import escape_controls
 from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.status import header_fields
 from meshproof.storage.evidence import EvidenceRecord
-
-if TYPE_CHECKING:
-    from jinja2 import Environment
 
 EVIDENCE_FOLDER = "evidence"
 """The directory with one subdirectory of evidence per check."""
@@ -29,8 +27,7 @@ def render_summary(run: FinishedRun) -> str:
 
 
 @cache
-def _environment() -> "Environment":
-    from jinja2 import Environment, FileSystemLoader, StrictUndefined
+def _environment() -> Environment:
 
     environment = Environment(
         loader=FileSystemLoader(Path(__file__).with_name("templates")),

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from datetime import date, datetime
 from enum import Enum
 from pathlib import Path
-from typing import Annotated, Literal, Self, TypeAlias, get_args
+from typing import Annotated, Literal, Self, get_args
 
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, PlainSerializer, model_validator
 
@@ -32,7 +32,7 @@ SCHEMA_FILE = Path(__file__).parents[2] / "docs/reference/compliance.schema.json
 Timestamp = Annotated[AwareDatetime, PlainSerializer(lambda time: datetime.isoformat(time, timespec="seconds"))]
 Counts = Annotated[dict[str, int], Field(description="Requirements per verdict, including zeros.")]
 
-Mark: TypeAlias = Literal["failed", "undecided", "advisory", "neutral", "ok"]
+Mark = Literal["failed", "undecided", "advisory", "neutral", "ok"]
 """How reports show a decision of the gate, worst first. The first two fail the gate, with exit codes 1 and 11."""
 
 ADVISORY = "advisory"

@@ -17,6 +17,7 @@ from meshproof.reporting.loader import read_optional
 from meshproof.storage.facts import facts_file, read_outages
 from meshproof.storage.files import write_text
 from meshproof.storage.run_folder import Run
+lazy from meshproof.reporting.timeline import draw_timeline
 
 REPORTS = "survival"
 """The subdirectory of a run that holds the timelines and tables."""
@@ -51,7 +52,6 @@ def write_report(plan: Plan, outage: Outage, folder: Path) -> list[Path]:
 def _timeline(plan: Plan, outage: Outage) -> str:
     if not find_spec("matplotlib"):
         return NO_TIMELINE
-    from meshproof.reporting.timeline import draw_timeline
 
     return draw_timeline(plan, outage)
 

@@ -4,6 +4,10 @@ import mimetypes
 import re
 from pathlib import Path
 
+lazy import boto3
+lazy from botocore.config import Config
+lazy from botocore.exceptions import BotoCoreError, ClientError
+
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.redaction import redact
 from meshproof.logs import timed
@@ -21,10 +25,6 @@ def upload_run(folder: Path, url: str) -> str:
     Raises:
         ReportError: the URL or the folder is invalid, or a request failed.
     """
-    import boto3
-    from botocore.config import Config
-    from botocore.exceptions import BotoCoreError, ClientError
-
     if not (match := re.fullmatch(r"s3://([\w.-]+)(/.*)?", url)):
         raise ReportError(redact(f"{url}: expected s3://BUCKET or s3://BUCKET/PREFIX"))
     names = verify_checksums(folder) + [name for name in (SIGNATURE, ALLURE_PAGE) if (folder / name).is_file()]

@@ -8,7 +8,7 @@ from collections import Counter, defaultdict
 from itertools import groupby
 from math import ceil
 from textwrap import wrap
-from typing import Any, TypeAlias
+from typing import Any
 
 from matplotlib import style
 from matplotlib.backends.backend_svg import FigureCanvasSVG
@@ -44,7 +44,7 @@ _STYLE: dict[str, Any] = {
     "text.color": TEXT,
 }
 
-Lanes: TypeAlias = dict[str, list[tuple[float, str]]]
+type Lanes = dict[str, list[tuple[float, str]]]
 """By label, the chronological samples: monotonic time and a key of `COLOURS`."""
 
 

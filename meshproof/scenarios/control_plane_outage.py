@@ -6,7 +6,6 @@ from datetime import timedelta
 from functools import partial
 from http import HTTPStatus
 from ipaddress import IPv4Network
-from typing import TypeVar
 
 from meshproof.analysis.parsers.cilium import parse_ipcache, parse_status
 from meshproof.kube.cluster import Cluster, KubeObject
@@ -24,8 +23,6 @@ from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.provision.outages.components import plan_pod_deletion, plan_scale_down
 from meshproof.scenarios.disruptor import Disruptor
 from meshproof.scenarios.pod_churn import Condition
-
-T = TypeVar("T")
 
 
 class ControlPlaneOutage:
@@ -106,5 +103,5 @@ def connected_to(clusters: Collection[str]) -> Condition:
     return condition
 
 
-def _query_agent(cluster: Cluster, observer: ProbePod, command: str, parse: Callable[[str], T]) -> T:
+def _query_agent[T](cluster: Cluster, observer: ProbePod, command: str, parse: Callable[[str], T]) -> T:
     return query_agent(cluster, find_agent(cluster, observer.node), {"output": command})["output"].read(parse)

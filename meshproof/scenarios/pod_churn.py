@@ -11,7 +11,6 @@ from dataclasses import replace
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 from itertools import count
-from typing import TypeAlias, TypeVar
 
 from meshproof.analysis.diagnosis.partition import NodePaths
 from meshproof.analysis.routing.convergence import (
@@ -42,10 +41,10 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.storage.evidence import Evidence
 
-Condition: TypeAlias = Callable[[Cluster, ProbePod], tuple[bool, str]]
+type Condition = Callable[[Cluster, ProbePod], tuple[bool, str]]
 """Evaluated at an observer pod; returns (holds, detail) or raises ProbeError."""
 
-Invariant: TypeAlias = tuple[str, Sequence[ProbePod], Condition]
+type Invariant = tuple[str, Sequence[ProbePod], Condition]
 """(subject, observers, condition) for a condition that must hold continuously."""
 
 OVERRUN = timedelta(seconds=2)
@@ -62,8 +61,6 @@ STABLE_SAMPLES = 2
 PROBE_TIMEOUT_S = 1.0
 IP_ADDRS_ANNOTATION = "cni.projectcalico.org/ipAddrs"
 """Calico's pod annotation for requesting a specific IP address."""
-
-T = TypeVar("T")
 
 
 class PodChurn:
@@ -89,7 +86,7 @@ class PodChurn:
         self._gaps: list[Gap] = []
         self._remarks: list[str] = []
 
-    def take_over(self, previous: "PodChurn") -> None:
+    def take_over(self, previous: PodChurn) -> None:
         """Adopt the temporary pods that another check's `PodChurn` has left. Call it before starting any."""
         self.run, self._numbers, self._started = previous.run, previous._numbers, previous._started
         self._created, previous._created = previous._created, False
@@ -427,7 +424,7 @@ class PodChurn:
 
         return condition
 
-    def _for_cni(self, calico: T, cilium: T) -> T:
+    def _for_cni[T](self, calico: T, cilium: T) -> T:
         return {Cni.CALICO_BGP: calico, Cni.CILIUM_CLUSTERMESH: cilium}[self._clusters.fleet.plan.cni]
 
     def close(self) -> None:

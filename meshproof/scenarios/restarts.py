@@ -52,7 +52,7 @@ class _OwnRestarts:
     all_pods: bool = False
     lagging: tuple[str, ...] = ()
 
-    def with_successors(self, pods: Sequence[DatabasePod]) -> "_OwnRestarts":
+    def with_successors(self, pods: Sequence[DatabasePod]) -> _OwnRestarts:
         """Return a copy that lists the containers which replaced the stopped pods, given a healthy database's pods."""
         successors = [pod for pod in pods if self.all_pods or self._is_successor(pod, pods)]
         return _OwnRestarts((*self.containers, *map(_container, successors)), lagging=self.lagging)

@@ -4,7 +4,7 @@ import hashlib
 import json
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar, cast
+from typing import cast
 
 from meshproof.logs import ignore_errors
 from meshproof.model.errors import RequirementInconclusive, gap_reason
@@ -12,8 +12,6 @@ from meshproof.model.facts import Outage
 from meshproof.model.verdict import GapReason
 from meshproof.storage.files import read_bytes, write_json, write_text
 from meshproof.storage.serialization import from_json, to_json
-
-F = TypeVar("F")
 
 OUTAGE_PREFIX = "outage-"
 
@@ -54,7 +52,7 @@ def write_facts(path: Path, facts: object) -> None:
     write_text(path, to_json(facts, compact=path.suffix == ".gz"))
 
 
-def read_facts(path: Path, kind: type[F]) -> F:
+def read_facts[F](path: Path, kind: type[F]) -> F:
     """Parse a facts or outage file as `kind`. The result is cached and shared until the file's content changes.
 
     Raises OSError, or ValueError if the content is invalid.

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
-from typing import TextIO, TypeVar
+from typing import TextIO
 
 from meshproof.kube.redaction import redact, redact_log, register_variables
 from meshproof.model.bugs import Bug
@@ -18,8 +18,6 @@ from meshproof.model.formatting import escape_controls
 from meshproof.model.resources import ResourceEvent
 from meshproof.storage.run_folder import Run
 from meshproof.storage.serialization import from_json, to_json
-
-E = TypeVar("E", Bug, ResourceEvent)
 
 MAX_TEXT = 8000
 """Characters of one message, or of one output that could not be parsed."""
@@ -121,7 +119,7 @@ def log_to_run(run: Run, process: str = "main") -> Iterator[None]:
         yield
 
 
-def read_events(run: Run, kind: type[E]) -> list[E]:
+def read_events[E: (Bug, ResourceEvent)](run: Run, kind: type[E]) -> list[E]:
     """Return the events of one kind that the processes of a run have logged, oldest first."""
     events = []
     for line in run.events.read_bytes().splitlines() if run.events.exists() else ():

@@ -39,7 +39,7 @@ PORT_SETS = 8  # further targets share them, because a bound port is not availab
 def tcp_state(sock: socket.socket) -> dict[str, int]:
     """Return the `TCP_STATE_FIELDS` of a socket's TCP_INFO. Those that the kernel lacks are 0."""
     info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_STATE.size)
-    return dict(zip(TCP_STATE_FIELDS, TCP_STATE.unpack(info.ljust(TCP_STATE.size, b"\0"))))  # noqa: B905 (3.8 has no strict)
+    return dict(zip(TCP_STATE_FIELDS, TCP_STATE.unpack(info.ljust(TCP_STATE.size, b"\0"))))
 
 
 def send_segments(sock: socket.socket, data: bytes, size: int) -> None:
@@ -205,11 +205,11 @@ class IdleConnections(Daemon):
     def check(self) -> list[IdleResult]:
         """Send a byte on each idle connection and on new ones as the control; return the result for each target."""
         states = [[tcp_state(flow.sock) for flow in group] for group in self.groups]
-        awaited = [group if self.may_answer(before) else [] for group, before in zip(self.groups, states)]  # noqa: B905
+        awaited = [group if self.may_answer(before) else [] for group, before in zip(self.groups, states)]
         controls = [[Flow(flow.target, 1) for flow in group] for group in awaited]
         run_flows([flow for group in awaited + controls for flow in group], self.timeout)
         results: list[IdleResult] = []
-        for group, before, control in zip(self.groups, states, controls):  # noqa: B905 (3.8 has no strict)
+        for group, before, control in zip(self.groups, states, controls):
             idle = [min(state["last_data_ms"], state["last_ack_ms"]) / 1000 for state in before if state["acked"]]
             survived = any(flow.delivered for flow in group)
             results.append(

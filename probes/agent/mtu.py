@@ -257,7 +257,7 @@ def mtu(operation: MtuRequest, deadline: float) -> MtuResult:
             }
             if udp_detail and results[index]["detail"]:
                 results[index]["detail"] = "UDP: %s; ICMP: %s" % (udp_detail, results[index]["detail"])
-    for result, segment in zip(results, segments.columns["answer"]):  # noqa: B905 (3.8 has no strict)
+    for result, segment in zip(results, segments.columns["answer"]):
         result["segment"] = segment if isinstance(segment, int) else None
     for index, size in segments.options.items():
         results[index]["tcp_options"] = size

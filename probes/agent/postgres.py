@@ -122,5 +122,5 @@ def scram_response(nonce: str, challenge: str, password: str) -> bytes:
     without_proof = "c=biws,r=%s" % fields["r"]
     auth_message = ("n=,r=%s,%s,%s" % (nonce, challenge, without_proof)).encode("ascii")
     signature = hmac.new(hashlib.sha256(key).digest(), auth_message, "sha256").digest()
-    proof = bytes(a ^ b for a, b in zip(key, signature))  # noqa: B905 (3.8 has no strict)
+    proof = bytes(a ^ b for a, b in zip(key, signature))
     return ("%s,p=%s" % (without_proof, base64.b64encode(proof).decode("ascii"))).encode("ascii")

@@ -10,6 +10,8 @@ from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.tunnel import Tunnels
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
+lazy from meshproof.probes.database.cockroachdb.adapter import CockroachDB
+lazy from meshproof.probes.database.postgresql.adapter import PostgreSQL
 
 
 def open_database(
@@ -20,8 +22,6 @@ def open_database(
     The database pods of the `unlisted` regions are not listed, and keep their planned names.
     """
     # Imported here, because psycopg is slow to load.
-    from meshproof.probes.database.cockroachdb.adapter import CockroachDB
-    from meshproof.probes.database.postgresql.adapter import PostgreSQL
 
     adapter = CockroachDB if database_of(clusters.fleet.plan).engine == COCKROACHDB else PostgreSQL
     return adapter(clusters.fleet, dialer or Tunnels(clusters, probe_set), member_cache(clusters, unlisted))

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from datetime import timedelta
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import psycopg
 from psycopg import generators, waiting
@@ -27,8 +27,6 @@ from meshproof.model.fleet import DatabaseAccess
 from meshproof.model.formatting import pluralize
 from meshproof.probes.database.interface import DatabaseError, OperationResponse, SessionError
 from meshproof.probes.database.workload import READ_ONLY, STATEMENTS, Rows, bind
-
-T = TypeVar("T")
 
 INTERRUPT_INTERVAL_S = 0.5
 """Seconds between checks for Ctrl-C while waiting for the server."""
@@ -81,7 +79,7 @@ class DeadlineConnection(psycopg.Connection[tuple[Any, ...]]):
 
     deadline: float = 0.0
 
-    def wait(self, gen: PQGen[T], interval: float = INTERRUPT_INTERVAL_S, timeout: float | None = None) -> T:
+    def wait[T](self, gen: PQGen[T], interval: float = INTERRUPT_INTERVAL_S, timeout: float | None = None) -> T:
         """Run a psycopg operation until it ends or `deadline` passes. Unlike in psycopg, Ctrl-C sends no cancel."""
         remaining = max(0.0, self.deadline - time.monotonic())
         return waiting.wait(gen, self.pgconn.socket, interval=min(interval, INTERRUPT_INTERVAL_S), timeout=remaining)

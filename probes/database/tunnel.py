@@ -4,8 +4,6 @@ All connections of a region share one exec stream to the agent's relay. It exits
 is left in the pod if the runner dies.
 """
 
-from __future__ import annotations
-
 import selectors
 import socket
 import threading

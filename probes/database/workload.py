@@ -4,7 +4,7 @@ The ledger allows duplicates so that an operation applied twice is detectable. E
 which is atomic at any isolation level.
 """
 
-from typing import Any, TypeAlias
+from typing import Any
 
 from meshproof.model.facts.operation import OperationType
 
@@ -27,7 +27,7 @@ STATEMENTS = {
     OperationType.COMPARE_AND_SET: "UPDATE register SET value = %s WHERE name = %s AND value = %s",
 }
 
-Rows: TypeAlias = list[tuple[Any, ...]]
+type Rows = list[tuple[Any, ...]]
 
 
 def bind(act: OperationType, key: str, value: tuple[int, ...]) -> tuple[int | str, ...]:

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 from meshproof.kube.availability import Part
 from meshproof.model.changes import Dependency
@@ -54,13 +53,11 @@ from meshproof.probes.runtime.permissions import (
 )
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
-F = TypeVar("F")
-
 GLOBAL_SERVICE_KINDS: Mapping[Cni, GlobalServiceKind] = {Cni.CALICO_BGP: FEDERATED, Cni.CILIUM_CLUSTERMESH: GLOBAL}
 """The multi-cluster Service mechanism of each CNI."""
 
 
-def _by_cni(clusters: Clusters, *observers: Callable[[Clusters, ProbeSet], F]) -> Callable[[Clusters, ProbeSet], F]:
+def _by_cni[F](clusters: Clusters, *observers: Callable[[Clusters, ProbeSet], F]) -> Callable[[Clusters, ProbeSet], F]:
     """Return the observer for the plan's CNI. `observers` are for Calico, Cilium and native routing, in that order."""
     return observers[(Cni.CALICO_BGP, Cni.CILIUM_CLUSTERMESH, Cni.NATIVE).index(clusters.fleet.plan.cni)]
 

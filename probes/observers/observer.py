@@ -1,7 +1,5 @@
 """Declare fact families, and merge per-region facts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
 from enum import Enum, auto
@@ -10,7 +8,7 @@ from graphlib import CycleError, TopologicalSorter
 from importlib import import_module
 from pathlib import Path
 from pkgutil import walk_packages
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, get_type_hints
+from typing import TYPE_CHECKING, Any, get_type_hints
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
@@ -28,14 +26,9 @@ from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
 
-Facts = TypeVar("Facts", bound="DataclassInstance")
 
-P = TypeVar("P", bound=ProbePod | AgentPod)
-R = TypeVar("R")
-Observer: TypeAlias = Callable[[Clusters, ProbeSet], Any]
+type Observer = Callable[[Clusters, ProbeSet], Any]
 """Collects one fact family, given the cluster clients and the deployed probe pods."""
-
-ObserverT = TypeVar("ObserverT", bound=Observer)
 
 
 class Phase(Enum):
@@ -72,7 +65,7 @@ _declared: dict[str, Family] = {}
 _RESERVED = ("plan", "fleet", "clusters", "probe_set", "provider", "evidence", "outages", "request")
 
 
-def observer(
+def observer[ObserverT: Observer](
     name: str,
     *,
     phase: Phase = Phase.DEFAULT,
@@ -182,13 +175,15 @@ def observe(family: str, clusters: Clusters, probe_set: ProbeSet) -> Any:
     return families()[family].observe(clusters, probe_set)
 
 
-def merge_facts(family: type[Facts], parts: Iterable[Facts]) -> Facts:
+def merge_facts[Facts: "DataclassInstance"](family: type[Facts], parts: Iterable[Facts]) -> Facts:
     """Concatenate instances of a fact family field by field. All fields must be tuples."""
     facts = list(parts)
     return family(**{f.name: tuple(item for part in facts for item in getattr(part, f.name)) for f in fields(family)})
 
 
-def merge_regions(clusters: Clusters, family: type[Facts], read: Callable[[Cluster], Facts], what: str) -> Facts:
+def merge_regions[Facts: "DataclassInstance"](
+    clusters: Clusters, family: type[Facts], read: Callable[[Cluster], Facts], what: str
+) -> Facts:
     """Read every cluster and merge the results. Each failure becomes a gap for `what`."""
     parts = (
         only_gap(family, Gap.of(region, what, result)) if isinstance(result, ProbeError) else result
@@ -197,7 +192,7 @@ def merge_regions(clusters: Clusters, family: type[Facts], read: Callable[[Clust
     return merge_facts(family, parts)
 
 
-def merge_parts(
+def merge_parts[Facts: "DataclassInstance"](
     clusters: Clusters, family: type[Facts], readers: Mapping[str, Callable[[Cluster], Facts]], owner: str
 ) -> Facts:
     """Run each part's reader in every cluster and merge the results. A failure is a gap for "PART of OWNER" only."""
@@ -212,12 +207,12 @@ def merge_parts(
     return merge_facts(family, parts)
 
 
-def only_gap(family: type[Facts], gap: Gap) -> Facts:
+def only_gap[Facts: "DataclassInstance"](family: type[Facts], gap: Gap) -> Facts:
     """Return a family that has a gap, and an empty tuple in every other field."""
     return family(**{f.name: (gap,) if f.name == "gaps" else () for f in fields(family)})
 
 
-def node_results(
+def node_results[P: ProbePod | AgentPod, R](
     results: Iterable[tuple[P, R | ProbeError]], gaps: list[Gap], what: str, parts: tuple[str, ...] = ()
 ) -> Iterator[tuple[P, R]]:
     """Yield the results of `Clusters.each` that are no errors. Each error adds a gap for `what` on its pod's node."""

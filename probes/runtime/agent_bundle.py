@@ -42,7 +42,7 @@ _MARSHAL_VERSION = 4
 """The marshal format that every supported Python can read."""
 
 _COMPILE_LOCK = Lock()
-"""Serializes compiling: Python 3.11.2 fails with "recursion depth mismatch" if two threads build an AST at once."""
+"""Makes concurrent callers compile the program once, and get the same bytes."""
 
 
 def agent_modules(entry: str = AGENT) -> dict[str, str]:

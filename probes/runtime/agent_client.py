@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ExecFailed, ProbeError
@@ -20,8 +20,6 @@ from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_bundle import COMMAND, agent_program, framed
 from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod
-
-Result = TypeVar("Result")
 
 SIGNALLED = 128
 """The exit code above which a signal has ended the process."""
@@ -147,14 +145,14 @@ def run_probe(
     return run
 
 
-def run_operation(
+def run_operation[Result](
     cluster: CommandExecutor, pod: ProbePod, operation: Operation[Result], *, within: timedelta | None = None
 ) -> Result:
     """Run one agent operation in a probe pod, with a positive control, and return its result. Raises ProbeError."""
     return cast(Result, _checked(pod, run_probe(cluster, pod, [operation], within=within)))
 
 
-def run_without_control(
+def run_without_control[Result](
     cluster: CommandExecutor, pod: ProbePod, operation: Operation[Result], *, within: timedelta | None = None
 ) -> Result:
     """Run one agent operation in a probe pod, without a positive control, and return its result. Raises ProbeError.

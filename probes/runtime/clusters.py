@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from copy import copy
 from datetime import UTC, datetime
 from functools import partial
-from typing import Self, TypeVar
+from typing import Self
 
 from meshproof.analysis.diagnosis.partition import NodePaths
 from meshproof.analysis.scope import mesh_namespaces
@@ -26,9 +26,6 @@ from meshproof.model.unreachable import UnreachableCluster
 from meshproof.probes.runtime.measurements import MeasurementCache
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.probes.runtime.traffic import PROBE_RATE, TRANSFER_RATE, TrafficLimit
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 MAX_ACTIVE_AGENTS = 64
 """The limit of concurrent agent requests per cluster and observer. They load no API server, and mostly wait."""
@@ -164,7 +161,7 @@ class Clusters:
                     self._clients[region].policy.mark_available()
             return self._clients[region]
 
-    def each(
+    def each[T, R](
         self, items: Iterable[T], region: Callable[[T], str], task: Callable[[Cluster, T], R], *, limit: int = 0
     ) -> list[tuple[T, R | ProbeError]]:
         """Run a task for each item, at most `limit` (0: 8) at once per region; return (item, result) in input order.
@@ -187,13 +184,13 @@ class Clusters:
             for pool in pools.values():
                 pool.shutdown(wait=False, cancel_futures=True)  # do not delay the teardown after Ctrl-C
 
-    def each_agent(
+    def each_agent[R](
         self, pods: Iterable[ProbePod], task: Callable[[Cluster, ProbePod], R]
     ) -> list[tuple[ProbePod, R | ProbeError]]:
         """Run a task per pod, many at once; return (pod, result or ProbeError). It must load no shared server."""
         return self.each(pods, lambda pod: pod.region, task, limit=MAX_ACTIVE_AGENTS)
 
-    def each_client(
+    def each_client[R](
         self, pods: Iterable[ProbePod], task: Callable[[Cluster, ProbePod], R]
     ) -> list[tuple[ProbePod, R | ProbeError]]:
         """Run a task that loads shared servers per pod, at `CLIENTS_PER_SECOND`; return (pod, result or ProbeError)."""
@@ -205,15 +202,15 @@ class Clusters:
 
         return self.each_agent(pods, in_turn)
 
-    def each_region(self, task: Callable[[Cluster], R]) -> list[tuple[str, R | ProbeError]]:
+    def each_region[R](self, task: Callable[[Cluster], R]) -> list[tuple[str, R | ProbeError]]:
         """Run a task once per cluster, concurrently, and return (region, result or ProbeError) for each."""
         return self.each(self.regions, lambda region: region, lambda cluster, _region: task(cluster))
 
-    def each_reachable(self, task: Callable[[Cluster], R]) -> list[tuple[str, R | ProbeError]]:
+    def each_reachable[R](self, task: Callable[[Cluster], R]) -> list[tuple[str, R | ProbeError]]:
         """Run a task once per cluster, and return (region, result or ProbeError), omitting unreachable clusters."""
         return [(region, result) for region, result in self.each_region(task) if region in self.reachable_regions]
 
-    def observe_regions(
+    def observe_regions[R](
         self, task: Callable[[Cluster], R], gaps: list[Gap], what: str, parts: tuple[str, ...] = ()
     ) -> dict[str, R]:
         """Run a task once per cluster, and return its results by region. Each failure adds a gap for `what`."""

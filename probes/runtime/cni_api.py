@@ -83,7 +83,7 @@ def with_stored_metadata(item: KubeObject) -> KubeObject:
         for key in ("labels", "annotations"):
             if stored.get(key):
                 metadata[key] = (metadata.get(key) or {}) | stored[key]
-    except (AttributeError, TypeError, ValueError):
+    except AttributeError, TypeError, ValueError:
         raise ProbeError(f"the annotation {STORED_METADATA} of {metadata['name']} is malformed") from None
     return item | {"metadata": metadata}
 

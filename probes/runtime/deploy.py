@@ -17,7 +17,6 @@ from http import HTTPStatus
 from ipaddress import IPv4Address, IPv6Address
 from itertools import chain, pairwise
 from threading import Lock
-from typing import TypeVar
 
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.absence import read_unavailable_nodes
@@ -54,8 +53,6 @@ from meshproof.probes.runtime.workloads import (
     namespace_of_test_pod,
     nodes_to_enter,
 )
-
-T = TypeVar("T")
 
 StartHandler = Callable[[ProbePod], object]
 """Called in any thread with each probe pod whose listeners have started."""
@@ -606,7 +603,7 @@ def _start_region(
     return [outcome for _, outcomes in map_concurrently(start_namespace, by_namespace.values()) for outcome in outcomes]
 
 
-def start_when_ready(
+def start_when_ready[T](
     cluster: Cluster,
     pods: Sequence[ProbePod],
     run: str,
@@ -646,7 +643,7 @@ def start_when_ready(
 
 def _follow_pods(
     cluster: Cluster, namespace: str, selector: str, within: timedelta
-) -> Iterator[tuple[KubeObject, "PodState"]]:
+) -> Iterator[tuple[KubeObject, PodState]]:
     """Yield pods with their states: at each update, and at each timeout, since a pod that is stuck has no updates."""
     timeouts = sorted({within, *(timeout for timeout in STALL_TIMEOUTS.values() if timeout < within)})
     for start, end in pairwise((timedelta(0), *timeouts)):
@@ -657,14 +654,14 @@ def _follow_pods(
             yield resource, _state_after(resource, events, waited=end, within=within)
 
 
-def state_if_kubelet_is_silent(resource: KubeObject) -> "PodState":
+def state_if_kubelet_is_silent(resource: KubeObject) -> PodState:
     """Return the startup state that a Pod would have at its timeout if its kubelet reported nothing further."""
     return _state_after(resource, (), waited=POD_READY_TIMEOUT, within=POD_READY_TIMEOUT)
 
 
 def _state_after(
     resource: KubeObject, events: Sequence[KubeObject], *, waited: timedelta, within: timedelta
-) -> "PodState":
+) -> PodState:
     state, problem = pod_state(resource), pod_problem(resource, events)
     if state.address or problem is None or state is _DELETED:
         return state
@@ -717,7 +714,7 @@ class PodState:
         """Whether the kubelet has posted no status for the pod."""
         return self.problem is not None and self.problem.state is State.KUBELET_SILENT
 
-    def omits_cause_of(self, earlier: "PodState") -> bool:
+    def omits_cause_of(self, earlier: PodState) -> bool:
         """Return whether this is ImagePullBackOff after an `earlier` ErrImagePull, whose error older kubelets omit."""
         return "ImagePullBackOff" in self.waiting and "ErrImagePull" in earlier.waiting
 

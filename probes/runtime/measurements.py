@@ -3,15 +3,12 @@
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from meshproof.model.changes import ClusterChange, Dependency, Observation
 from meshproof.model.formatting import NodeKey
 from meshproof.model.subjects import Location, Place
 from meshproof.probes.runtime.probe_pods import ProbePod
-
-Item = TypeVar("Item", bound=Hashable)
-Result = TypeVar("Result")
 
 
 @dataclass(frozen=True)
@@ -38,7 +35,7 @@ class Measurement:
         return Location((Place(*self.source),), (Place(*self.target),) if self.target else ())
 
 
-class Batch(Generic[Item, Result]):
+class Batch[Item: Hashable, Result]:
     """The items that an observer measures together, divided into those with a reusable result and the rest.
 
     Attributes:
@@ -89,7 +86,7 @@ class MeasurementCache:
         self._batches: list[Batch[Any, Any]] = []
         self._standing: dict[Measurement, Any] = {}
 
-    def begin(
+    def begin[Item: Hashable, Result](
         self,
         items: Iterable[Item],
         describe: Callable[[Item], Measurement],

@@ -1,20 +1,17 @@
 """Build the agent's operations: `ops.read(files=[...])` takes the keys of a `ReadRequest` and yields a `ReadResult`."""
 
 from collections.abc import Callable, Mapping
-from typing import Any, Generic, ParamSpec, TypeVar, cast
+from typing import Any, cast
 
 from meshproof.kube.errors import ProbeError
 from meshproof.probes import messages
 
-Keys = ParamSpec("Keys")
-Result_co = TypeVar("Result_co", covariant=True)
 
-
-class Operation(dict[str, Any], Generic[Result_co]):
+class Operation[Result_co](dict[str, Any]):
     """An operation as it is sent to the agent. The type parameter is that of its result."""
 
 
-class OperationType(Generic[Keys, Result_co]):
+class OperationType[**Keys, Result_co]:
     """One kind of probe agent operation: its name, and the types of its request and its result."""
 
     def __init__(

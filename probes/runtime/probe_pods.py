@@ -1,7 +1,5 @@
 """The probe pods of a run as data: their nodes, addresses and listener ports."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from ipaddress import IPv4Address, IPv6Address

@@ -143,7 +143,7 @@ def rbac_objects(
             kind = "Role" if namespace else "ClusterRole"
             rules = [rule for rule in role.rules if rule.namespace == namespace]
             purposes = "; ".join(dict.fromkeys(rule.purpose for rule in rules))
-            granted = _object(account, kind, name, namespace) | {"rules": _policy_rules(rules)}
+            granted: KubeObject = _object(account, kind, name, namespace) | {"rules": _policy_rules(rules)}
             granted["metadata"]["annotations"] = {"kubernetes.io/description": f"Needed {purposes}."}
             yield granted
             yield _object(account, f"{kind}Binding", name, namespace) | {

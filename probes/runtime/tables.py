@@ -12,15 +12,13 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from itertools import pairwise
 from math import isqrt
-from typing import Generic, TypeAlias, TypeVar
 
 from meshproof.kube.errors import ExecFailed
-from meshproof.model.facts.shared_rows import Row, RowCollector, Rows
+from meshproof.model.facts.shared_rows import RowCollector, Rows
 from meshproof.model.formatting import NodeKey
+from meshproof.model.sampling import OnNode
 
-T = TypeVar("T")
-
-Buckets: TypeAlias = list[Sequence[T]]
+type Buckets[T] = list[Sequence[T]]
 """The parsed rows of one node. Nodes that have the same bucket share its object."""
 
 BUCKET_END, FIELD_END = "\x01", "\x02"
@@ -56,7 +54,7 @@ LINE_BREAK = "\x1f"
 """Stands for a line break inside a row. `parse` gets line breaks."""
 
 
-class SharedTable(Generic[T]):
+class SharedTable[T]:
     """A thread-safe cache of the parts (buckets) of one table, such as routes, that a region's nodes share."""
 
     def __init__(self) -> None:
@@ -141,7 +139,9 @@ def _shortest_boundary(before: str, row: str) -> str:
     return row[:length]
 
 
-def collect_rows(tables: Iterable[tuple[NodeKey, Buckets[Row]]], key: Callable[[Row], Hashable]) -> Rows[Row]:
+def collect_rows[Row: OnNode](
+    tables: Iterable[tuple[NodeKey, Buckets[Row]]], key: Callable[[Row], Hashable]
+) -> Rows[Row]:
     """Merge all nodes' parsed tables into one `Rows`. Rows with equal `key` keep their order only within a line."""
     holders: dict[int, tuple[Sequence[Row], list[NodeKey]]] = {}
     for node, buckets in tables:

@@ -6,7 +6,6 @@ from datetime import UTC, datetime
 from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import TypeVar
 
 from meshproof.analysis.dns.stub_zones import CACHE_SECONDS
 from meshproof.analysis.formation.members import database_of
@@ -37,7 +36,6 @@ from meshproof.provision.errors import ProvisionError
 from meshproof.provision.pki import LIFETIME
 from meshproof.provision.steps import Step, StepContext, StepRunner, require_tools
 
-T = TypeVar("T")
 _Unsupported = tuple[Addon, str, str]
 
 STEP_TIMEOUT = 600
@@ -179,7 +177,7 @@ def _actions(cni: Cni) -> Iterator[tuple[Addon, str, Callable[[AddonCluster], No
     yield "policy", "apply network policy", policy.install
 
 
-def _steps(
+def _steps[T](
     installation: Installation, name: str, action: Callable[[AddonCluster], T], regions: Sequence[RegionPlan]
 ) -> list[Step[T]]:
     def run(region: RegionPlan, context: StepContext) -> T:

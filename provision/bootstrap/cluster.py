@@ -1,7 +1,5 @@
 """Check SSH hosts and build kubeadm or k3s clusters from them. See docs/internals/bootstrap.md."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Run the scripts of `scripts/` as root on a host, with OpenSSH and a verified host key."""
 
-from __future__ import annotations
-
 import shlex
 from dataclasses import dataclass
 from pathlib import Path

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from meshproof.model.facts import CloudNetworks
 from meshproof.model.plan import RegionPlan
 from meshproof.provision.cloud.tags import ENVIRONMENT_TAG
+lazy from meshproof.provision.cloud import aws, aws_facts, azure, azure_facts, ec2
 
 SUPPORTED_CLOUDS = ("aws", "azure")
 
@@ -24,14 +25,11 @@ def query_cloud(
         ProvisionError: the query failed, or no VPC matches a region.
     """
     if cloud == "azure":
-        from meshproof.provision.cloud import azure, azure_facts
-
         lists = azure.query_azure(subscription)
         if provisioned:
             lists["vnet"] = [v for v in lists["vnet"] if (v.get("tags") or {}).get(ENVIRONMENT_TAG) == provisioned]
         lists["route-table"] = azure.route_tables(azure_facts.planned_vnets(regions, lists["vnet"]))
         return azure_facts.parse_networks(regions, lists)
-    from meshproof.provision.cloud import aws, aws_facts, ec2
 
     responses = aws.query_aws([region.name for region in regions])
     for lists in responses.values() if provisioned else ():

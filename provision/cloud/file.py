@@ -1,7 +1,5 @@
 """Generate the file for `underlay.cloud_facts` from the cloud API, or from saved AWS CLI output."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from pathlib import Path

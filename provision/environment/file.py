@@ -3,7 +3,6 @@
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 from pathlib import Path
-from typing import TypeVar
 
 from pydantic import ValidationError
 
@@ -13,8 +12,6 @@ from meshproof.provision.environment.checks import check_key_files, check_kubeco
 from meshproof.provision.environment.errors import GUIDE, EnvironmentFileError, Problem, one_of, problem_from_pydantic
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.yaml_document import YamlDocument, read_yaml
-
-S = TypeVar("S", bound=Section)
 
 CLOUD_GUIDE = '"Verify the cloud network" in the manual'
 
@@ -59,7 +56,7 @@ def read_cloud_file(path: Path, regions: Collection[str]) -> CloudNetworks:
     return facts
 
 
-def _parse(kind: type[S], document: YamlDocument, guide: str = GUIDE) -> S:
+def _parse[S: Section](kind: type[S], document: YamlDocument, guide: str = GUIDE) -> S:
     try:
         return kind.parse(document.data, document.path.absolute().parent)
     except ValidationError as error:

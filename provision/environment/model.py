@@ -1,7 +1,5 @@
 """The whole environment file: the plan, and how to reach or create the clusters. `checks` validates across keys."""
 
-from __future__ import annotations
-
 from dataclasses import fields, replace
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self, get_args

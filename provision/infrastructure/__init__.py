@@ -4,8 +4,6 @@ The cloud is the only record of what exists. Every resource is tagged in the cal
 does not find by tag, and `down` deletes what it finds, so both can be killed at any point and run again.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -53,7 +51,7 @@ class ManagedResource:
         """Return whether the resource's expiry tag has passed, so `reap` may delete it; False if missing or invalid."""
         try:
             return datetime.fromisoformat(self.tags[EXPIRES_TAG]) <= now
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             return False
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from meshproof.model.fleet import OutageMode
 from meshproof.model.plan import Encapsulation, Plan
@@ -18,8 +18,6 @@ from meshproof.provision.outages.cloud import require_nodes, run_steps
 from meshproof.provision.outages.guard import OutagePlanner, OutageSteps
 from meshproof.provision.outages.journal import Rollback
 from meshproof.provision.steps import StepContext
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -236,7 +234,7 @@ def _dry_run(ec2: Ec2, operation: str, **parameters: Any) -> None:
     ec2.call(operation, ignore="DryRunOperation", DryRun=True, **parameters)
 
 
-def _in_regions(name: str, account: str, regions: Iterable[str], action: Callable[[Ec2], T]) -> list[T]:
+def _in_regions[T](name: str, account: str, regions: Iterable[str], action: Callable[[Ec2], T]) -> list[T]:
     def verified(region: str, step: StepContext) -> T:
         ec2 = Ec2(region, step)
         ec2.require_account(account)  # in another account, a rollback would find nothing to undo and report success

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from functools import partial
 from hashlib import sha256
 from itertools import permutations
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from meshproof.concurrency import map_concurrently
 from meshproof.model.fleet import OutageMode
@@ -22,7 +22,6 @@ from meshproof.provision.outages.cloud import require_nodes, run_steps
 from meshproof.provision.outages.guard import OutagePlanner, OutageSteps
 from meshproof.provision.outages.journal import Rollback
 
-T = TypeVar("T")
 Json = dict[str, Any]
 
 _FLAGS = {
@@ -248,5 +247,5 @@ def _create_peering(az: Az, end: Json) -> None:
     az(*_PEERING, "create", *scope, "--remote-vnet", end["remoteVirtualNetwork"]["id"], *flags)
 
 
-def _run(name: str, subscription: str, action: Callable[[Az], T]) -> T:
+def _run[T](name: str, subscription: str, action: Callable[[Az], T]) -> T:
     return run_steps(name, {"azure": lambda step: action(Az(subscription, step))})[0]

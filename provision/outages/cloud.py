@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable
 from ipaddress import IPv4Address
-from typing import TypeVar
 
 from meshproof.model.cidr import covers
 from meshproof.model.formatting import format_list
@@ -14,13 +13,11 @@ from meshproof.provision.outages import OutageError
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.steps import Step, StepContext, StepRunner
 
-T = TypeVar("T")
-
 TIMEOUT = 600
 """Seconds for a region's machines to stop or start."""
 
 
-def run_steps(name: str, actions: dict[str, Callable[[StepContext], T]]) -> list[T]:
+def run_steps[T](name: str, actions: dict[str, Callable[[StepContext], T]]) -> list[T]:
     """Run the actions concurrently as logged steps, and return their results in order. Raises `OutageError`."""
     runner = StepRunner(state_home() / "logs", NoProgress())
     try:

@@ -16,7 +16,6 @@ from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from http import HTTPStatus
-from typing import TypeVar
 
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject, is_refusal
@@ -29,8 +28,6 @@ from meshproof.polling import poll
 from meshproof.provision.connection import connected
 from meshproof.provision.outages import OutageError, require_valid_credential
 from meshproof.provision.outages.journal import Rollback, from_json, to_json
-
-T = TypeVar("T")
 
 PATH = f"/apis/coordination.k8s.io/v1/namespaces/{LEASE_NAMESPACE}/leases/{LEASE_NAME}"
 ROLLBACKS = "meshproof/rollbacks"
@@ -247,7 +244,7 @@ def _held_error(handle: ClusterHandle, lease: KubeObject) -> LeaseHeldError:
     )
 
 
-def _when_available(request: Callable[[], T], within: timedelta) -> T:
+def _when_available[T](request: Callable[[], T], within: timedelta) -> T:
     def is_temporary(error: BaseException) -> bool:
         return isinstance(error, ApiError) and (error.transient or error.status == HTTPStatus.CONFLICT)
 

@@ -31,6 +31,8 @@ from meshproof.provision.outages.lease import (
     wait_for_expiry,
 )
 from meshproof.provision.outages.replicas import RestoreReplicas, is_serving, require_named_by_file, wait_until_ready
+lazy from meshproof.provision.outages.aws import AwsOutages
+lazy from meshproof.provision.outages.azure import AzureOutages
 
 BOOT_TIMEOUT = timedelta(minutes=5)
 """The wait for an API server after its machines were started."""
@@ -65,10 +67,7 @@ def cloud_outages(fleet: Fleet) -> CloudOutages:
     """Return the AWS or Azure outage planner for the fleet's cloud account, which must be set."""
     assert fleet.cloud_account is not None
     if fleet.cloud_account.cloud == "aws":
-        from meshproof.provision.outages.aws import AwsOutages
-
         return AwsOutages(fleet.plan, fleet.cloud_account.id)
-    from meshproof.provision.outages.azure import AzureOutages
 
     return AzureOutages(fleet.plan, fleet.cloud_account.id)
 

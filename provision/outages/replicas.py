@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from http import HTTPStatus
 from itertools import product
-from typing import ClassVar, TypeVar
+from typing import ClassVar
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.scope import mesh_namespaces
@@ -23,8 +23,6 @@ from meshproof.polling import poll
 from meshproof.provision.connection import connected
 from meshproof.provision.incluster import python_container
 from meshproof.provision.outages import OutageError, RollbackRemark, establishing, jobs
-
-T = TypeVar("T")
 
 DEPLOYMENTS, STATEFUL_SETS = "deployments", "statefulsets"
 
@@ -361,7 +359,7 @@ def _scale(api: Cluster, path: str, current: KubeObject, replicas: int) -> None:
     api.update(f"{path}/scale", scale)
 
 
-def _despite_conflicts(change: Callable[[], T]) -> T:
+def _despite_conflicts[T](change: Callable[[], T]) -> T:
     """Call `change` again while it fails with 409 Conflict, as after a status update, and return its result."""
 
     def is_conflict(error: BaseException) -> bool:

@@ -1,13 +1,10 @@
 """The attach provider: use existing clusters through the user's kubeconfig."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from meshproof.model.facts import CloudNetworks, Gap
 from meshproof.model.fleet import (
@@ -37,12 +34,11 @@ from meshproof.provision.outages.guard import GuardedOutages
 from meshproof.provision.outages.kubernetes import KubernetesOutages, with_verified_pods
 from meshproof.provision.outages.recovery import cloud_outages
 from meshproof.provision.ssh_command import node_command
-
-if TYPE_CHECKING:
-    from meshproof.provision.environment.model import Environment
-    from meshproof.provision.outages import Outages
-    from meshproof.provision.outages.guard import Guard, OutagePlanner
-    from meshproof.provision.progress import Progress
+lazy from meshproof.provision.environment.file import read_cloud_file
+lazy from meshproof.provision.environment.model import Environment
+lazy from meshproof.provision.outages import Outages
+lazy from meshproof.provision.outages.guard import Guard, OutagePlanner
+lazy from meshproof.provision.progress import Progress
 
 CNI_CAPABILITIES = {
     Cni.CALICO_BGP: Capability.BGP,
@@ -130,8 +126,6 @@ class AttachProvider:
             except ProvisionError as error:
                 reason = str(error)
         elif fleet.cloud_facts:
-            from meshproof.provision.environment.file import read_cloud_file
-
             return read_cloud_file(Path(fleet.cloud_facts), names)
         return CloudNetworks(networks=(), gaps=tuple(Gap(name, "VPC and subnets", reason) for name in names))
 

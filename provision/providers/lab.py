@@ -1,13 +1,11 @@
 """The lab provider: start a lab on this machine for one run, or use a running named lab."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from meshproof.concurrency import map_concurrently
 from meshproof.lab import state
@@ -44,10 +42,11 @@ from meshproof.provision.errors import EnvironmentSpecError, ProvisionError
 from meshproof.provision.lab_options import IMAGES_VARIABLE, PolicyPeers
 from meshproof.provision.outages.guard import Guard, GuardedOutages
 from meshproof.provision.progress import NoProgress
-
-if TYPE_CHECKING:
-    from meshproof.provision.outages import Outages
-    from meshproof.provision.progress import Progress
+lazy from meshproof.lab.kubeadm import rootfs
+lazy from meshproof.lab.kubeadm.settings import KubeadmSettings
+lazy from meshproof.lab.outages import LabOutages
+lazy from meshproof.provision.outages import Outages
+lazy from meshproof.provision.progress import Progress
 
 
 @dataclass(frozen=True)
@@ -159,8 +158,6 @@ class LabProvider:
 
     def outages(self, guard: Guard) -> Outages:
         """Return the lab's outage injector. Raises `ProvisionError` if the lab is down."""
-        from meshproof.lab.outages import LabOutages
-
         return GuardedOutages(guard, LabOutages(_lab(guard.fleet), guard.fleet).planners)
 
     def networks(self, fleet: Fleet) -> CloudNetworks:
@@ -215,8 +212,6 @@ _NO_TCP_MD5 = (("BGP passwords", "configured but not enforced: this kernel lacks
 
 
 def _stand_ins(lab: state.Lab, profile: Profile, topology: LabTopology) -> tuple[tuple[str, str], ...]:
-    from meshproof.lab.kubeadm import rootfs
-    from meshproof.lab.kubeadm.settings import KubeadmSettings
 
     root = Path(KubeadmSettings.read(lab.folder).rootfs)
     containerd = rootfs.debian_version(root, "containerd")

@@ -1,7 +1,5 @@
 """The providers aws, azure and ssh: provision the environment unless it is up, then attach to it."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address

@@ -3,7 +3,6 @@
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TypeAlias
 
 from meshproof import NodeRef, ObjectRef, PathRef, PodRef, RegionRef, Subject, requirement
 from meshproof.analysis.cni_state import unread_interfaces
@@ -60,7 +59,7 @@ CLOUD_LIMIT_CAUSE = {
 CLOUD_WITHOUT_IPIP = "azure"
 
 
-RegionPair: TypeAlias = tuple[str, str]
+type RegionPair = tuple[str, str]
 
 
 @dataclass(frozen=True)
@@ -98,7 +97,7 @@ def _alignment(plan: Plan) -> int:
     return 4 if plan.cni_settings.encryption is Encryption.IPSEC and not plan.cni_settings.overhead else 1
 
 
-def _padding_remarks(plan: Plan, paths: Iterable[PathMtu], underlay: "_NodePaths") -> Iterator[str]:
+def _padding_remarks(plan: Plan, paths: Iterable[PathMtu], underlay: _NodePaths) -> Iterator[str]:
     """Yield a remark for each path on which WireGuard's padding may cause fragmentation.
 
     WireGuard pads its payload to a multiple of 16 bytes, but not beyond its device's MTU, which is not read.
@@ -149,7 +148,7 @@ def test_pod_mtu_allows_for_overhead(plan: Plan, mtu: Mtu) -> Verdict:
     )
 
 
-def _pod_mtus_above_limit(plan: Plan, pod_paths: Sequence[PathMtu], underlay: "_NodePaths") -> list[Finding]:
+def _pod_mtus_above_limit(plan: Plan, pod_paths: Sequence[PathMtu], underlay: _NodePaths) -> list[Finding]:
     """Report the pod MTUs that the underlay cannot carry; as advisories if all exceed only an assumed PMTU."""
     deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
     only_assumed = True
@@ -200,7 +199,7 @@ def _is_measured(path: PathMtu) -> bool:
 
 
 def _compare_with_pod_mtu(
-    plan: Plan, measured: Iterable[PathMtu], underlay: "_NodePaths"
+    plan: Plan, measured: Iterable[PathMtu], underlay: _NodePaths
 ) -> tuple[dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]], list[PathMtu]]:
     """Compare each path's PMTU with the pod MTU; return (deviating paths by regions and deviation, the others)."""
     deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
@@ -222,7 +221,7 @@ def _describe_path_mtus(pod_paths: Iterable[PathMtu], database_pods: Sequence[Da
     return f"path MTU {sizes} bytes; probe pods only"
 
 
-def _fragmentation_remarks(plan: Plan, measured: Iterable[PathMtu], underlay: "_NodePaths") -> Iterator[str]:
+def _fragmentation_remarks(plan: Plan, measured: Iterable[PathMtu], underlay: _NodePaths) -> Iterator[str]:
     fragmented: dict[tuple[int, int], set[RegionPair]] = defaultdict(set)
     for path in measured:
         node_path = underlay.between(path.source, path.target)

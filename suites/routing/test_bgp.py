@@ -1,7 +1,5 @@
 """Verify Calico's route reflectors, BGPPeers and BGP sessions (NET-ROUTE)."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -273,7 +273,7 @@ class _ConnectionFailure(NamedTuple):
 
 
 def _check_connection(
-    connections: "_AgentConnections", agent: NodeKey, remote: RegionPlan
+    connections: _AgentConnections, agent: NodeKey, remote: RegionPlan
 ) -> tuple[_ConnectionFailure | None, bool]:
     """Return (failure or None, whether KVStoreMesh's link is unobserved) for an agent's connection to `remote`."""
     name = mesh_name(remote)

@@ -124,7 +124,7 @@ def test_nodes_have_routes_to_all_remote_blocks(
     )
 
 
-def _check_block_routes(fib: "_Fib") -> "_BlockRoutes":
+def _check_block_routes(fib: _Fib) -> _BlockRoutes:
     """Check every node's covering and more specific routes to each remote IPAM block, and return the deviations."""
     routes = _BlockRoutes()
     for nodes, block, covering, more_specific in fib.block_routes():
@@ -325,7 +325,7 @@ _PrefixDeviation = tuple[NodeKey, tuple[IPv4Network, str, str]]
 def _unplanned_prefixes(
     routing: Routing,
     learned: Iterable[tuple[RibRoute, Sequence[NodeKey]]],
-    prefixes: "_PlannedPrefixes",
+    prefixes: _PlannedPrefixes,
     as_numbers: Mapping[str, int | None],
 ) -> tuple[list[_PrefixDeviation], Mapping[IPv4Network, set[IPv4Address]]]:
     """Return the learned prefixes that must not be advertised, and the peers that advertise each."""
@@ -352,7 +352,7 @@ def _describe_learned_prefixes(routing: Routing, learned: Sequence[RibRoute]) ->
 def _unplanned_prefix_findings(
     inventory: Inventory,
     routing: Routing,
-    prefixes: "_PlannedPrefixes",
+    prefixes: _PlannedPrefixes,
     deviations: Iterable[_PrefixDeviation],
     sources: Mapping[IPv4Network, set[IPv4Address]],
 ) -> Iterator[Finding]:
@@ -376,7 +376,7 @@ def _unplanned_prefix(
     subject: str,
     observed: str,
     prefix: IPv4Network,
-    prefixes: "_PlannedPrefixes",
+    prefixes: _PlannedPrefixes,
     redistributed: Mapping[IPv4Network, Sequence[NodeKey]],
 ) -> Finding:
     """Attribute the prefix to a redistributed kernel route, or else to a missing export filter."""

@@ -11,7 +11,7 @@ from ipaddress import IPv4Address
 from itertools import combinations, product
 from operator import itemgetter
 from statistics import median
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from meshproof import NodeRef, ObjectRef, PathRef, RegionRef, not_applicable, not_tested, requirement
 from meshproof.analysis.diagnosis.partition import find_dead_paths
@@ -71,7 +71,7 @@ from meshproof.model.verdict import Finding, Findings, Verdict, conclude
 IP_FORWARD = "net.ipv4.ip_forward"
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
 
-PairResult: TypeAlias = tuple[ProbeOutcome, str] | None
+type PairResult = tuple[ProbeOutcome, str] | None
 """The outcome and error detail of a probe; None if it did not run."""
 
 
@@ -261,7 +261,7 @@ def _border_nodes(plan: Plan, inventory: Inventory) -> set[NodeKey]:
     }
 
 
-def _undecided_pairs(results: Mapping["_Connection", PairResult]) -> dict[NodePair, PairResult]:
+def _undecided_pairs(results: Mapping[_Connection, PairResult]) -> dict[NodePair, PairResult]:
     return {
         (connection.source, connection.target): result
         for connection, result in results.items()
@@ -306,7 +306,7 @@ def test_pods_reach_the_mesh_control_plane(
     )
 
 
-def _controlled_pod_probes(underlay: Underlay) -> dict["_Connection", tuple[ProbeOutcome, str]]:
+def _controlled_pod_probes(underlay: Underlay) -> dict[_Connection, tuple[ProbeOutcome, str]]:
     """Return the conclusive port probe results of the pods that reach at least one remote mesh control plane."""
     probes = [probe for probe in underlay.pod_port_probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
     controlled = {probe.source for probe in probes if probe.outcome in UNFILTERED}
@@ -316,7 +316,7 @@ def _controlled_pod_probes(underlay: Underlay) -> dict["_Connection", tuple[Prob
 def _blame_dead_paths(
     plan: Plan,
     violations: list[Finding],
-    results: Mapping["_Connection", tuple[ProbeOutcome, str]],
+    results: Mapping[_Connection, tuple[ProbeOutcome, str]],
     dead: Collection[NodePair],
 ) -> list[Finding]:
     """Return the violations, with the `dead` pod paths as their cause if those explain every failed connection."""
@@ -333,7 +333,7 @@ def _blame_dead_paths(
     return violations
 
 
-def _needs_dead_paths(results: Mapping["_Connection", PairResult], dead: Collection[NodePair]) -> bool:
+def _needs_dead_paths(results: Mapping[_Connection, PairResult], dead: Collection[NodePair]) -> bool:
     """Return whether NodePorts fail, but only on nodes with a `dead` path to an answering node of their cluster."""
     answering = {connection.target for connection, result in results.items() if result and result[0] in UNFILTERED}
     silent = {connection.target for connection in results} - answering
@@ -349,7 +349,7 @@ class _Connection(NamedTuple):
     port: int
 
     @classmethod
-    def of(cls, probe: UnderlayPortProbe) -> "_Connection":
+    def of(cls, probe: UnderlayPortProbe) -> _Connection:
         source, target = probe.source, probe.target
         return cls((source.region, source.node), (target.region, target.node), probe.role, probe.port)
 

@@ -1,7 +1,5 @@
 """Outages and add-ons on real kubeadm clusters, attached through their API servers only."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal
@@ -100,7 +98,7 @@ def file(shared_lab, tmp_path_factory):
         data = yaml.safe_load((lab.folder.path / "environment.yaml").read_text())
         del data["provider"]
         data["name"] = "foreign"
-        data["outages"] = {"partition_image": "python:3.12-slim", "shared": ["dns"]}  # the lab's image has nft
+        data["outages"] = {"partition_image": "python:3.15-slim", "shared": ["dns"]}  # the lab's image has nft
         (home / "foreign.yaml").write_text(yaml.safe_dump(data))
         with (home / "rbac.yaml").open("w") as manifest, redirect_stdout(manifest):
             assert main(["rbac", str(home / "foreign.yaml"), "--region", EAST, "--disruption"]) == 0

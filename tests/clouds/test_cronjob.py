@@ -4,6 +4,7 @@ import io
 import json
 import subprocess
 import sys
+import sysconfig
 import tarfile
 from datetime import timedelta
 from pathlib import Path
@@ -19,6 +20,7 @@ from meshproof.lab.faults.admin import wait_for
 from meshproof.lab.kubeadm import images, rootfs
 from meshproof.lab.topology import kubeadm
 from meshproof.reporting.loader import load_run
+from tests.conda import python_prefix
 from tests.paths import ROOT
 from tests.shared_lab import LabSpec
 
@@ -38,15 +40,15 @@ def run(*command, stdin=b"", **options):
 
 
 def build_image(folder):
-    """Add the wheel and its locked dependencies to the lab's root file system, in place of the Dockerfile's base."""
+    """Add Python, the wheel and its locked dependencies to the lab's root file system, in place of the Dockerfile's base."""
     (wheel,) = WheelBuilder(str(ROOT)).build(directory=str(folder), versions=["standard"])
-    python = (rootfs.path() / "usr/bin/python3").readlink().name
-    target = ("--target", folder / "site", "--python-version", python.removeprefix("python"))
+    target = ("--target", folder / "site", "--python", sys.executable)
     run(Path(sys.executable).with_name("uv"), "pip", "install", *target, "-c", "requirements.txt", wheel, umask=0o022)
     layer = io.BytesIO()
     with tarfile.open(fileobj=layer, mode="w") as tar:
-        tar.add(folder / "site", f"usr/local/lib/{python}/dist-packages")
-    config = {"Entrypoint": ["python3", "-um", "meshproof"], "WorkingDir": "/data"}
+        tar.add(python_prefix(), "opt/meshproof")
+        tar.add(folder / "site", f"opt/meshproof/lib/python{sysconfig.get_python_version()}/site-packages")
+    config = {"Entrypoint": ["/opt/meshproof/bin/python3", "-um", "meshproof"], "WorkingDir": "/data"}
     return images.archive({IMAGE: config | {"Env": ["PATH=/usr/bin", "HOME=/tmp"]}}, [layer.getvalue()])
 
 

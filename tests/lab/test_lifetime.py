@@ -56,7 +56,7 @@ def descendants(pid):
     """Return the PIDs of all descendants, tolerating those that exit meanwhile."""
     try:
         children = [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return []
     return [*children, *itertools.chain.from_iterable(map(descendants, children))]
 

@@ -45,7 +45,7 @@ def trace(mesh):
     addresses = cycle(zip(SOURCE.hosts(), TARGET.hosts(), strict=True))
 
     def run(*steps, protocol=TCP, without=None, plan=LAB.plan, to=None):
-        source, target = map(mesh.readdress, (A, B), next(addresses))
+        source, target = map(mesh.readdress, (A, B), next(addresses), strict=False)
         for pod in mesh.pods.values():
             for end in (source, target):
                 mesh.run(pod.name, ["ping", "-c", "1", "-w", "30", str(end.address)])  # resolves the neighbours

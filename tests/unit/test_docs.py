@@ -1,7 +1,5 @@
 """The make targets, options, links and examples in the documentation are valid."""
 
-from __future__ import annotations
-
 import ast
 import re
 import shutil

@@ -5,8 +5,6 @@ Deny rules take precedence over allow rules. Policies are otherwise unordered.
 Remote pods come from the cached kvstore contents of their clusters. An unknown address has the `world` identity.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum

@@ -1,7 +1,5 @@
 """Define endpoint selectors, and the common form of Cilium and Kubernetes policies before these are resolved."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum

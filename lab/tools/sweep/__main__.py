@@ -5,8 +5,6 @@ See docs/internals/api-failure-sweep.md.
 Exit code: 0 when no verdict flipped, 1 otherwise, 2 for a usage error, 130 when interrupted.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

@@ -5,13 +5,13 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from meshproof.kube.errors import ApiError, DeadlineExceeded, ExecFailed
 from meshproof.kube.exec import ExecResult
 from meshproof.probes.runtime.agent_client import RESULT_MARK, read_result
 
-Failure: TypeAlias = Callable[[Any], Any]
+type Failure = Callable[[Any], Any]
 """A response is an HTTP body, a list of watch events, a `ExecResult`, an open stream, or an exception to raise."""
 
 INJECTED = "injected failure"

@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from operator import eq
 from types import SimpleNamespace
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -32,7 +32,7 @@ from meshproof.lab.tools.sweep.failures import INJECTED, REPEAT, Failure, failur
 from meshproof.probes.runtime import cni_api, vantage_point
 from meshproof.probes.runtime.agent_bundle import BOOT, agent_program
 
-Position: TypeAlias = tuple[str, ...]
+type Position = tuple[str, ...]
 
 _VOLATILE = re.compile(r"-----BEGIN [^\"]*|20\d\d-\d\d-\d\dT[\d:.+]+")
 """Throwaway keys and expiry dates: they differ between two otherwise equal requests."""
@@ -66,7 +66,7 @@ class InjectionPoint(NamedTuple):
     failure: str
 
 
-Responses: TypeAlias = dict[Request, dict[Position, Any]]
+type Responses = dict[Request, dict[Position, Any]]
 
 
 @dataclass
@@ -126,7 +126,9 @@ class SweepTransport:
     def _response(self, request: Request, send: Callable[[], Any]) -> Any:
         position, recorded = _position(), self.responses.get(request)
         if recorded and self.send != "all":
-            return recorded[max(reversed(recorded), key=lambda other: list(map(eq, other, position)))]  # the nearest
+            return recorded[
+                max(reversed(recorded), key=lambda other: list(map(eq, other, position, strict=False)))
+            ]  # the nearest
         if self.send == "none":
             self.unrecorded.add(request)
             return request.failures["error"](None)

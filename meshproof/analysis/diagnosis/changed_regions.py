@@ -6,7 +6,6 @@ A setting of one cluster can be a mistake, so the network is evidence only where
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Network
-from typing import TypeVar
 
 from meshproof.analysis.dns.forwarding import planned_forwards
 from meshproof.analysis.formation.members import count_planned_nodes, has_primary, region_of_node
@@ -15,8 +14,6 @@ from meshproof.model.facts import Addressing, Database, Dns, Federation, MeshCon
 from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.plan import Cni, Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from meshproof.model.unreachable import UnreachableCluster
-
-T = TypeVar("T", bound=Hashable)
 
 
 @dataclass(frozen=True)
@@ -84,7 +81,7 @@ class MeshExtent:
     def _reachable(self) -> set[str]:
         return {region.name for region in self.plan.regions} - {cluster.region for cluster in self.unreachable}
 
-    def _in_every_cluster(self, values: Iterable[tuple[str, T]]) -> set[T]:
+    def _in_every_cluster[T: Hashable](self, values: Iterable[tuple[str, T]]) -> set[T]:
         """Return the values that every reachable cluster has, given (region, value). At least two must have them."""
         holders = grouped((value, region) for region, value in values)
         return {value for value, regions in holders.items() if 1 < len(set(regions)) >= len(self._reachable)}

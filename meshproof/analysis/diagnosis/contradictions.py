@@ -4,8 +4,6 @@ Packet loss under a healthy control plane raises no alert. Traffic that flows wh
 stale forwarding state and fails at the next change. Both are derived from facts that the checks have gathered.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

@@ -23,13 +23,13 @@ class End:
     region: str
     nodes: frozenset[str] = frozenset()
 
-    def overlaps(self, other: "End") -> bool:
+    def overlaps(self, other: End) -> bool:
         """Return whether both ends can have a node in common."""
         if self.nodes and other.nodes:
             return self.shares_node(other)
         return self.region == other.region
 
-    def shares_node(self, other: "End") -> bool:
+    def shares_node(self, other: End) -> bool:
         """Return whether both ends name the same node."""
         return self.region == other.region and not self.nodes.isdisjoint(other.nodes)
 
@@ -72,12 +72,12 @@ class Extent:
         """Whether the extent is a path within one region."""
         return len(self.ends) == 2 and not self.is_remote_path
 
-    def shares_traffic(self, other: "Extent") -> bool:
+    def shares_traffic(self, other: Extent) -> bool:
         """Return whether both extents can concern one protocol and port."""
         pairs = list(product(self.traffic, other.traffic))
         return not pairs or any(own.overlaps(theirs) for own, theirs in pairs)
 
-    def shares_path(self, other: "Extent") -> bool:
+    def shares_path(self, other: Extent) -> bool:
         """Return whether both extents can concern one node, or one pair of nodes.
 
         Probes are sampled, so two paths between the same regions also overlap if only one node is the same.
@@ -112,7 +112,9 @@ def merge_extents(extents: Iterable[Extent]) -> frozenset[Extent]:
         return End(ends[0].region, frozenset().union(*(end.nodes for end in ends)))
 
     groups = grouped((shape(extent), extent) for extent in extents).values()
-    return frozenset(replace(same[0], ends=tuple(map(join, *(extent.ends for extent in same)))) for same in groups)
+    return frozenset(
+        replace(same[0], ends=tuple(map(join, *(extent.ends for extent in same), strict=False))) for same in groups
+    )
 
 
 @dataclass(frozen=True)
@@ -140,7 +142,7 @@ class Topology:
     mesh_api_nodes: frozenset[Place] = frozenset()
 
     @classmethod
-    def of(cls, plan: Plan, inventory: Inventory) -> "Topology":
+    def of(cls, plan: Plan, inventory: Inventory) -> Topology:
         """Return the topology of a run. The inventory can be empty."""
         leaves = (node for node in planned_nodes(plan, inventory) if not is_reflector(plan.region(node.region), node))
         sql_ports = (plan.database.sql_port, plan.database.rpc_port) if plan.database else ()

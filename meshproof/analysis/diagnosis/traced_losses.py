@@ -49,10 +49,10 @@ class TracedLoss:
             return False
         if len(extent.ends) == 2 and not extent.is_link:
             directions = [self._ends, self._ends[::-1]] if self.all_traffic else [self._ends]
-            return any(all(map(End.overlaps, extent.ends, ends)) for ends in directions)
+            return any(all(map(End.overlaps, extent.ends, ends, strict=False)) for ends in directions)
         return bool(extent.ends) and all(any(map(end.overlaps, self._ends)) for end in extent.ends)
 
-    def may_be_same_fault(self, other: "TracedLoss") -> bool:
+    def may_be_same_fault(self, other: TracedLoss) -> bool:
         """Return whether two packet losses are of the same kind, and on one link or in one cluster's nodes or pods."""
         # Rejections and drops count as one kind, because the client may never see the ICMP error: such errors are rate
         # limited, and the error for a rejected reply goes to the server.

@@ -81,7 +81,7 @@ def parse_rewrite(directive: Directive) -> RewriteRule | None:
         return None
     try:
         pattern = re.compile(text if kind == "regex" else _PATTERNS[kind].format(re.escape(_absolute(text))))
-    except (re.error, KeyError):
+    except re.error, KeyError:
         return None
     return RewriteRule(field, pattern, stops, value, kind == "regex")
 

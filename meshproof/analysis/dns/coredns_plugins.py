@@ -6,12 +6,11 @@ The tables cover the releases from 1.6.0 to `LATEST`. Plugins and arguments that
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from meshproof.analysis.parsers.corefile import CorefileProblem, Directive, ServerBlock
 from meshproof.model.suggestions import did_you_mean
 
-Version: TypeAlias = tuple[int, ...]
+type Version = tuple[int, ...]
 
 LATEST: Version = (1, 14, 7)
 """The newest release in the tables, assumed for servers of unknown version."""

@@ -5,7 +5,6 @@ are exempt from recency checks.
 """
 
 from collections.abc import Callable, Sequence
-from typing import TypeAlias
 
 from meshproof.analysis.history.anomaly import Anomaly
 from meshproof.analysis.history.ledger import check_ledger
@@ -13,7 +12,7 @@ from meshproof.analysis.history.register import check_register
 from meshproof.model.facts.operation import Operation, OperationType
 from meshproof.model.formatting import grouped
 
-Checker: TypeAlias = Callable[[str, Sequence[Operation], Sequence[Operation]], list[Anomaly]]
+type Checker = Callable[[str, Sequence[Operation], Sequence[Operation]], list[Anomaly]]
 
 _CHECKERS: dict[OperationType, Checker] = {
     OperationType.APPEND: check_ledger,

@@ -9,16 +9,15 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from operator import attrgetter
-from typing import TypeAlias
 
 from meshproof.analysis.history.anomaly import Anomaly, AnomalyKind, build_anomaly
 from meshproof.model.facts.operation import Operation, OperationResult, OperationType
 from meshproof.model.formatting import format_list
 
-RegisterValue: TypeAlias = int | None
+type RegisterValue = int | None
 """A register's value; None before the first write."""
 
-Configuration: TypeAlias = tuple[RegisterValue, frozenset[int]]
+type Configuration = tuple[RegisterValue, frozenset[int]]
 """A value and the numbers of the pending operations that are already linearized."""
 
 MAX_CONFIGURATIONS = 20_000

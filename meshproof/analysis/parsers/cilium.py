@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from ipaddress import AddressValueError, IPv4Address, IPv4Network, NetmaskValueError
-from typing import Any, TypeVar
+from typing import Any
 
 from meshproof.model.cidr import parse_ipv4
 
@@ -30,8 +30,6 @@ NO_TUNNEL = IPv4Address("0.0.0.0")  # noqa: S104 - not a bind address
 
 _SYNCED = ("nodes", "endpoints", "identities", "services")
 _LOG_LINE = re.compile(r'^(?:(?:time=\S+ )?level=\w+ msg=|\{"level":").*\n?', re.MULTILINE)
-
-T = TypeVar("T")
 
 
 class CiliumParseError(ValueError):
@@ -142,7 +140,7 @@ class ProbedNode:
     reachable: bool | None
     problem: str
     probed: datetime | None = None
-    host: "ProbedNode | None" = None
+    host: ProbedNode | None = None
 
 
 @dataclass(frozen=True)
@@ -516,7 +514,7 @@ def without_logs(output: str) -> str:
     return _LOG_LINE.sub("", output).strip()
 
 
-def _parse(command: str, output: str, read: Callable[[Any], T], decode: Callable[[str], Any] = json.loads) -> T:
+def _parse[T](command: str, output: str, read: Callable[[Any], T], decode: Callable[[str], Any] = json.loads) -> T:
     text = without_logs(output)
     try:
         if not text:
@@ -534,6 +532,6 @@ def _networks(texts: Iterable[str]) -> tuple[IPv4Network, ...]:
     for text in texts:
         try:
             cidrs.append(IPv4Network(text, strict=False))
-        except (AddressValueError, NetmaskValueError):
+        except AddressValueError, NetmaskValueError:
             continue
     return tuple(cidrs)

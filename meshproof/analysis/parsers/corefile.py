@@ -4,8 +4,6 @@ The grammar is that of the Caddyfile. Unlike CoreDNS, the parser recovers from e
 `meshproof.analysis.dns.coredns` interprets the directives.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -8,15 +8,12 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network, IPv6Network
-from typing import TypeAlias, TypeVar
 
 from meshproof.analysis.policy.identity import Identities
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Policy, Protocol
 from meshproof.analysis.policy.selectors.label_selector import LabelOperator, Selector, matches
 from meshproof.analysis.policy.sets import LAST_PORT, IntervalSet, dual_stack_set
 from meshproof.model.cidr import IpAddress
-
-Spec = TypeVar("Spec")
 
 PORT_PROTOCOLS = (Protocol.TCP, Protocol.UDP, Protocol.SCTP)
 
@@ -210,11 +207,11 @@ class RuleMatcher:
         return by_address and any(block.contains(flow.address_of(peer)) for block in peers.blocks)
 
 
-InvalidPolicies: TypeAlias = tuple[tuple[Policy, str], ...]
+type InvalidPolicies = tuple[tuple[Policy, str], ...]
 """Invalid policies, each with its error message. They are not evaluated."""
 
 
-def parse_specs(
+def parse_specs[Spec](
     policies: Iterable[Policy], parse: Callable[[Policy], Iterable[Spec]]
 ) -> tuple[tuple[Spec, ...], InvalidPolicies]:
     """Parse each policy and return (specs, invalid policies)."""

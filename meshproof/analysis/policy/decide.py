@@ -92,7 +92,7 @@ def subject_may_select(spec: Mapping[str, Any], snapshot: PolicySnapshot, pod: E
     """Return whether the `subject` of a policy.networking.k8s.io policy may select a pod."""
     try:
         return matches(parse_pod_selection(spec["subject"]), Identities(snapshot).pod_labels(pod))
-    except (ValueError, KeyError, TypeError, AttributeError):  # an unreadable subject may select any pod
+    except ValueError, KeyError, TypeError, AttributeError:  # an unreadable subject may select any pod
         return True
 
 

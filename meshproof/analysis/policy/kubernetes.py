@@ -10,7 +10,7 @@ match pods in the local cluster only; remote pods match by ipBlock.
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import combinations
-from typing import Any, TypeAlias
+from typing import Any
 
 from meshproof.analysis.policy.additive import (
     PORT_PROTOCOLS,
@@ -55,7 +55,7 @@ _PEER_FIELDS = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
 _RUN_TIME_PEERS = ("nodes", "domainNames")
 _KNOWN_PEERS = {"namespaces", "pods", "networks", *_RUN_TIME_PEERS}
 
-_PeerScope: TypeAlias = Callable[[Mapping[str, Any]], Selector]
+type _PeerScope = Callable[[Mapping[str, Any]], Selector]
 """Returns the cluster requirement that applies to a peer of a rule."""
 
 

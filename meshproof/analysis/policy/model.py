@@ -4,17 +4,15 @@ In every engine, a policy applies only to endpoints in its own cluster: the sour
 target's cluster decides ingress.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from ipaddress import IPv4Address, IPv6Address
-from typing import Any, TypeAlias
+from typing import Any
 
 from meshproof.model.cidr import IpAddress
 
-FieldPath: TypeAlias = tuple[str | int, ...]
+type FieldPath = tuple[str | int, ...]
 """Keys and list indices, such as ("spec", "ingress", 0, "source")."""
 
 

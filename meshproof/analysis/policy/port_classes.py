@@ -6,11 +6,11 @@ A decision can change only at a port that a rule, container or Service refers to
 
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import pairwise
-from typing import Any, TypeAlias
+from typing import Any
 
 from meshproof.analysis.policy.model import PolicySnapshot
 
-PortInterval: TypeAlias = tuple[int, int]
+type PortInterval = tuple[int, int]
 """Inclusive (first, last)."""
 
 ALL_PORTS: PortInterval = (1, 65535)

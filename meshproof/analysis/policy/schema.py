@@ -4,13 +4,11 @@ A misspelled field may be pruned, which can leave a rule that matches everything
 strings, so a label value such as `1.10` must be quoted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
 from enum import Enum
-from typing import Any, TypeAlias
+from typing import Any
 
 from meshproof.analysis.policy.model import FieldIssue, FieldPath, format_field_path
 from meshproof.analysis.policy.read import CALICO_GROUPS, CILIUM_GROUP, CLUSTER_POLICY_GROUP, KUBERNETES_GROUP
@@ -35,10 +33,10 @@ class RequiredField:
     schema: Schema
 
 
-Schema: TypeAlias = "Mapping[str, Schema | RequiredField] | list[Schema] | FieldType"
+type Schema = "Mapping[str, Schema | RequiredField] | list[Schema] | FieldType"
 """The fields of an object, a one-element list with the item schema, or a leaf type."""
 
-Fields: TypeAlias = "Mapping[str, Schema | RequiredField]"
+type Fields = "Mapping[str, Schema | RequiredField]"
 
 _STRING_LIST: Schema = [FieldType.STRING]
 

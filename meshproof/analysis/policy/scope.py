@@ -15,7 +15,6 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Seq
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import product
-from typing import TypeAlias, TypeVar
 
 from meshproof.analysis.policy.calico.cluster_view import ClusterView
 from meshproof.analysis.policy.calico.dead_rules import policy_clusters
@@ -43,9 +42,8 @@ from meshproof.model.flows import FlowEnd
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import DATABASE, Plan
 
-T = TypeVar("T")
-Labels: TypeAlias = Mapping[str, str]
-Matcher: TypeAlias = Callable[[Labels], bool]
+type Labels = Mapping[str, str]
+type Matcher = Callable[[Labels], bool]
 
 _NETWORK_SETS = ("NetworkSet", "GlobalNetworkSet")
 _SUBJECT_FIELDS = ("selector", "podSelector", "endpointSelector", "subject")
@@ -332,7 +330,7 @@ def _words(objects: Iterable[PolicyObject]) -> set[str]:
     return set(_WORD.findall(json.dumps([(document.get("spec"), document.get("specs")) for document in documents])))
 
 
-def _one_per(items: Iterable[T], key: Callable[[T], Hashable]) -> tuple[T, ...]:
+def _one_per[T](items: Iterable[T], key: Callable[[T], Hashable]) -> tuple[T, ...]:
     """Return the first item for each key."""
     first: dict[Hashable, T] = {}
     for item in items:

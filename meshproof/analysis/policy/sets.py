@@ -1,7 +1,5 @@
 """Exact set arithmetic on integers, CIDRs and the ports of Calico rules, as sorted intervals."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable
 from dataclasses import dataclass

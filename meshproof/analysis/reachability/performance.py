@@ -6,7 +6,6 @@ from dataclasses import replace
 from datetime import timedelta
 from itertools import combinations
 from statistics import median
-from typing import TypeVar
 
 from meshproof.analysis.reachability.localization import Cells, Place, localize
 from meshproof.model.facts import NodePair, PayloadExchange, RttSample, ThroughputSample
@@ -16,8 +15,6 @@ from meshproof.model.plan import Budgets, Plan
 from meshproof.model.statistics import percentile
 from meshproof.model.subjects import PathRef, RegionRef
 from meshproof.model.verdict import Finding
-
-Value = TypeVar("Value")
 
 MAX_PEERS = 4
 """Peers of a node in each other region. Regions of up to this size are probed as a full mesh."""
@@ -58,7 +55,7 @@ def affordable_pairs(nodes: Iterable[NodeKey], limit: float) -> list[NodePair]:
     return next((pairs for pairs in plans if len(pairs) <= limit), [])
 
 
-def group_by_regions(values: Iterable[tuple[NodePair, Value]]) -> dict[str, list[Value]]:
+def group_by_regions[Value](values: Iterable[tuple[NodePair, Value]]) -> dict[str, list[Value]]:
     """Group values by "SOURCE -> TARGET" region, in alphabetical order. Pairs within a region are left out."""
     groups = grouped((pair.regions, value) for pair, value in values)
     return {PathRef(RegionRef(a), RegionRef(b)): groups[a, b] for a, b in sorted(groups) if a != b}

@@ -5,13 +5,10 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations, product
-from typing import TypeVar
 
 from meshproof.model.cidr import PrefixTable, covers, overlaps, parse_ipv4
 from meshproof.model.facts import Addressing, AddressPool, FibRoute, Inventory, Node, RibRoute
 from meshproof.model.plan import BgpTopology, Plan, RegionPlan
-
-Route = TypeVar("Route", FibRoute, RibRoute)
 
 TUNNEL_ADDRESS_ANNOTATIONS = (
     "projectcalico.org/IPv4IPIPTunnelAddr",
@@ -156,7 +153,7 @@ def planned_nodes(plan: Plan, inventory: Inventory) -> list[Node]:
     return [node for node in inventory.nodes if node.region in names]
 
 
-def prefix_table(routes: Iterable[Route]) -> PrefixTable[Route]:
+def prefix_table[Route: (FibRoute, RibRoute)](routes: Iterable[Route]) -> PrefixTable[Route]:
     """Return a node's routes as a longest-prefix table, without the default route, which leads out of the mesh."""
     return PrefixTable((route.prefix, route) for route in routes if route.prefix.prefixlen)
 

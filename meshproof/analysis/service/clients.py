@@ -134,13 +134,13 @@ class Performance:
     throughput: float = 0.0
 
     @classmethod
-    def of(cls, operations: Iterable[Operation], since: float, until: float) -> "Performance":
+    def of(cls, operations: Iterable[Operation], since: float, until: float) -> Performance:
         """Measure the operations that completed in an interval (s, monotonic)."""
         completed = [op for op in operations if since < op.completed <= until]
         latencies = [_latency(op) for op in completed if not is_error(op)]
         return cls(median(latencies), len(latencies) / (until - since)) if latencies else cls()
 
-    def compare(self, baseline: "Performance") -> str:
+    def compare(self, baseline: Performance) -> str:
         """Return a text like "median latency 70 ms (before: 14 ms), 20.1 operations/s (before: 22.2)"."""
         return (
             f"median latency {self.latency * 1000:.0f} ms (before: {baseline.latency * 1000:.0f} ms), "

@@ -31,12 +31,12 @@ class Samples:
     pods: Sequence[PodSample] | None = ()
 
     @classmethod
-    def of(cls, outage: Outage) -> "Samples":
+    def of(cls, outage: Outage) -> Samples:
         """Return the samples of an outage, or of one window of `meshproof watch`."""
         ranges = outage.ranges if outage.engine == COCKROACHDB else None
         return cls((*outage.operations, *outage.canaries), ranges, outage.pods)
 
-    def between(self, since: float, until: float) -> "Samples":
+    def between(self, since: float, until: float) -> Samples:
         """Return the samples that were completed in an interval (s, monotonic)."""
         operations = [op for op in self.operations if since <= op.completed <= until]
         ranges, pods = self.ranges, self.pods
@@ -46,7 +46,7 @@ class Samples:
             pods = [sample for sample in pods if since <= sample.at <= until]
         return Samples(operations, ranges, pods)
 
-    def __add__(self, other: "Samples") -> "Samples":
+    def __add__(self, other: Samples) -> Samples:
         """Return the observations of both sets of samples."""
         ranges = [*(self.ranges or ()), *(other.ranges or ())]
         pods = [*(self.pods or ()), *(other.pods or ())]

@@ -5,7 +5,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import dropwhile, groupby, pairwise, takewhile
-from typing import Generic, TypeAlias, TypeVar
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.service.health import STALLS, UNAVAILABLE, count_leaderless
@@ -14,9 +13,7 @@ from meshproof.model.facts import PodSample, RangeSample
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.plan import Plan
 
-S = TypeVar("S", RangeSample, PodSample)
-
-Levels: TypeAlias = list[tuple[float, int | None]]
+type Levels = list[tuple[float, int | None]]
 """(time, a count above what is expected) in order. None is unknown."""
 
 MAX_AGE_S = 30.0
@@ -27,7 +24,7 @@ RESTARTING = 1
 
 
 @dataclass(frozen=True)
-class _Snapshot(Generic[S]):
+class _Snapshot[S: (RangeSample, PodSample)]:
     """The latest samples of each region at one time. `survivors` are the regions that are not expected to be down."""
 
     at: float
@@ -43,7 +40,7 @@ class _Snapshot(Generic[S]):
         return all(region in self.samples for region in self.survivors)
 
 
-def _snapshots(plan: Plan, samples: Sequence[S], window: Window) -> Iterator[_Snapshot[S]]:
+def _snapshots[S: (RangeSample, PodSample)](plan: Plan, samples: Sequence[S], window: Window) -> Iterator[_Snapshot[S]]:
     """Yield each region's latest samples as of every poll, up to the window's end. Duplicates count once."""
     polls = grouped((sample.at, sample) for sample in dict.fromkeys(samples) if sample.at <= window.until)
     latest: dict[str, list[S]] = {}

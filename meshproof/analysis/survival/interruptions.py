@@ -4,9 +4,8 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import TypeAlias
 
-Interval: TypeAlias = tuple[float, float]
+type Interval = tuple[float, float]
 """(from, until) in seconds on the monotonic clock."""
 
 STABLE_S = 10.0

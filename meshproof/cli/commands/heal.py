@@ -11,6 +11,9 @@ from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.journal import journals, journals_of, known_environments, run_journals_of
 from meshproof.provision.outages.recovery import READY_TIMEOUT, Recovery
 from meshproof.provision.progress import NoProgress
+lazy from meshproof.provision.environment.file import load_environment
+lazy from meshproof.provision.pipeline import Pipeline
+lazy from meshproof.provision.providers.attach import planned_fleet
 
 
 @click.command()
@@ -67,10 +70,6 @@ def _recover(name: str, fleet: Fleet | None, *, dry_run: bool) -> Recovery:
 
 def _fleet_of(file: Path) -> Fleet:
     """Return an environment file's fleet without contacting its clusters, which an outage may have cut off."""
-    from meshproof.provision.environment.file import load_environment
-    from meshproof.provision.pipeline import Pipeline
-    from meshproof.provision.providers.attach import planned_fleet
-
     environment = load_environment(file, kubeconfigs=False)
     if environment.provider.kind not in ("attach", "lab"):
         environment = Pipeline(environment, NoProgress()).attached()

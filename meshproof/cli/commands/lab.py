@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -30,9 +30,16 @@ from meshproof.provision.lab_options import (
     PolicyPeers,
 )
 from meshproof.provision.provider import LAB
-
-if TYPE_CHECKING:
-    from meshproof.lab.faults.admin import RunningLabAdmin
+lazy from meshproof.cli.commands.heal import open_outages
+lazy from meshproof.lab.faults.admin import RunningLabAdmin
+lazy from meshproof.lab.faults.model import FaultError
+lazy from meshproof.lab.in_use.events import random_events
+lazy from meshproof.lab.in_use.tenants import SETTLE_TIMEOUT, add_tenants, remove_tenants
+lazy from meshproof.lab.kubeadm import addons
+lazy from meshproof.lab.kubeadm.settings import InstallStage
+lazy from meshproof.lab.launcher import await_stage, database_engine, detach, launch, select_cni
+lazy from meshproof.lab.runtime import speed
+lazy from meshproof.provision.outages.journal import JOURNAL_FILE, Journal
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _PROFILES = [f"{LAB}:{name}" for name in TOPOLOGIES]
@@ -108,8 +115,6 @@ def down(name: str) -> None:
 @json_option
 def list_labs(as_json: bool) -> None:
     """List your labs and any outage that is in effect."""
-    from meshproof.cli.commands.heal import open_outages
-
     labs = [_summary(lab) for lab in state.all_labs()]
     if as_json:
         click.echo(json.dumps(labs, indent=2))
@@ -117,7 +122,7 @@ def list_labs(as_json: bool) -> None:
     rows = [("NAME", "STATE", "PROFILE", "SINCE")]
     rows += [(lab["name"], lab["state"], lab["profile"], lab["created"]) for lab in labs]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    table = "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    table = "\n".join("  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows)
     empty = "no labs; start one with: meshproof lab up lab:aws-calico --name demo"
     click.echo("\n\n".join([table if labs else empty, *open_outages()]))
 
@@ -169,8 +174,6 @@ def shell(name: str, target: str) -> None:
 @click.argument("mode", type=click.Choice(["on", "off"]))
 def in_use(name: str, mode: str) -> None:
     """Add or remove other teams' workloads and policies, and a default deny."""
-    from meshproof.lab.in_use.tenants import add_tenants, remove_tenants
-
     with _lab_admin(name) as admin:
         if mode == "on":
             add_tenants(admin)
@@ -187,9 +190,6 @@ def events(name: str, seed: str, command: tuple[str, ...]) -> None:
 
     Then list the events, wait until the lab is healthy, and exit with the command's exit code.
     """
-    from meshproof.lab.in_use.events import random_events
-    from meshproof.lab.in_use.tenants import SETTLE_TIMEOUT
-
     if not shutil.which(command[0]):
         raise ProvisionError("no such program", where=command[0], remedy="give its path, or add it to $PATH")
     with _lab_admin(name) as admin:
@@ -202,11 +202,8 @@ def events(name: str, seed: str, command: tuple[str, ...]) -> None:
 
 
 @contextmanager
-def _lab_admin(name: str) -> Iterator["RunningLabAdmin"]:
+def _lab_admin(name: str) -> Iterator[RunningLabAdmin]:
     """Yield administrative access to a named lab, and convert a FaultError in the block to a ProvisionError."""
-    from meshproof.lab.faults.admin import RunningLabAdmin
-    from meshproof.lab.faults.model import FaultError
-
     try:
         yield RunningLabAdmin(name)
     except FaultError as error:
@@ -214,8 +211,6 @@ def _lab_admin(name: str) -> Iterator["RunningLabAdmin"]:
 
 
 def _topology(spec: str, name: str, options: dict[str, Any]) -> LabTopology:
-    from meshproof.lab.launcher import database_engine, select_cni
-    from meshproof.lab.runtime import speed
 
     profile = DEFAULT_LAB_PROFILE if spec == LAB else spec.removeprefix(f"{LAB}:")
     if profile not in TOPOLOGIES:
@@ -243,7 +238,6 @@ def _topology(spec: str, name: str, options: dict[str, Any]) -> LabTopology:
 
 
 def _pull(topology: LabTopology) -> None:
-    from meshproof.lab.kubeadm import addons
 
     with StatusLine(topology.name) as line:
         os.environ[IMAGES_VARIABLE] = str(addons.pull(topology, line))
@@ -251,9 +245,6 @@ def _pull(topology: LabTopology) -> None:
 
 def _start(topology: LabTopology, until: str | None) -> state.Lab:
     """Launch the lab and wait until it is ready. One that does not become ready is stopped and keeps its logs."""
-    from meshproof.lab.kubeadm.settings import InstallStage
-    from meshproof.lab.launcher import await_stage, detach, launch
-
     folder = state.claim(topology.name)
     with StatusLine(topology.name) as line:
         try:
@@ -274,7 +265,6 @@ def _start(topology: LabTopology, until: str | None) -> state.Lab:
 
 
 def _summary(instance: state.Lab) -> dict[str, str]:
-    from meshproof.provision.outages.journal import JOURNAL_FILE, Journal
 
     return {
         "name": instance.state.name,

@@ -23,7 +23,7 @@ from meshproof.storage.serialization import to_json
 
 @click.command()
 @click.argument("folder", metavar="[RUN]", default="reports/latest", type=click.Path(path_type=Path))
-@click.option("--allure/--no-allure", default=True, help="Build the Allure report. Needs Node.js 20 or later, and npm.")
+@click.option("--allure/--no-allure", default=True, help="Build the Allure report. Needs Node.js 26 or later, and npm.")
 @click.option("--exit-zero", is_flag=True, help="Exit with 0 if the reports were written, even if the run failed.")
 def report(folder: Path, allure: bool, exit_zero: bool) -> int:
     """Build the Allure report of the folder RUN (default: reports/latest), and restore its other reports.

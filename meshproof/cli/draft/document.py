@@ -4,7 +4,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from textwrap import wrap
-from typing import Any, TypeAlias
+from typing import Any
 
 import yaml
 
@@ -19,7 +19,7 @@ class Entry:
     comment: str = ""
 
 
-Entries: TypeAlias = dict[str, Entry]
+type Entries = dict[str, Entry]
 
 MISSING = Entry(None, "TODO: could not be determined")
 

@@ -165,7 +165,7 @@ def _fitted_policy(policy: PolicyDraft, sections: list[list[str]], regions: Mapp
         return policy
     try:
         environment = load_draft(_join([*sections, _policy_lines(policy)]))
-    except (EnvironmentFileError, OSError):  # the command reports that for the whole file
+    except EnvironmentFileError, OSError:  # the command reports that for the whole file
         return policy
     fleet = Fleet(environment.plan(), environment.provider.kind, cluster_handles(environment), frozenset())
     return fit_flows(policy, fleet, read_policies(SurveyedClusters(fleet, regions)))

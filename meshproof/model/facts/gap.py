@@ -1,7 +1,5 @@
 """Records that qualify an observation: a fact that is missing, and the confirmation of a failure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass, fields

@@ -5,6 +5,8 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
+lazy from pydantic import BeforeValidator
+
 from meshproof.model.facts.availability import Problem, State
 from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.unreachable import UnreachableCluster
@@ -66,7 +68,6 @@ class ExcludedNode:
 
     @classmethod
     def __get_pydantic_core_schema__(cls, source: Any, handler: Any) -> Any:
-        from pydantic import BeforeValidator  # slow to load
 
         return BeforeValidator(_convert_former_flags).__get_pydantic_core_schema__(source, handler)
 

@@ -146,7 +146,7 @@ class RangeSample:
     broken_links: int | None = None
 
     @classmethod
-    def of(cls, at: float, region: str, count: ReplicationCount) -> "RangeSample":
+    def of(cls, at: float, region: str, count: ReplicationCount) -> RangeSample:
         """Return a node's replication metrics in `count` as a sample, read from `region` at the time `at`."""
         return cls(at, region, **{attribute.name: getattr(count, attribute.name) for attribute in fields(cls)[2:]})
 
@@ -171,7 +171,7 @@ class PodSample:
     pods: tuple[PodState, ...]
 
     @classmethod
-    def of(cls, at: float, region: str, pods: Iterable[DatabasePod]) -> "PodSample":
+    def of(cls, at: float, region: str, pods: Iterable[DatabasePod]) -> PodSample:
         """Sample the database pods that are in the region. One that is terminating does not count as Ready."""
         own = (pod for pod in pods if pod.region == region)
         states = (

@@ -1,7 +1,5 @@
 """Facts from connectivity probes: the pod-to-pod matrix, Services, egress, latency and throughput."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
@@ -9,7 +7,6 @@ from enum import Enum
 from functools import cached_property
 from ipaddress import IPv4Address, IPv6Address
 from operator import attrgetter
-from typing import TypeVar
 
 from meshproof.model.availability import Down
 from meshproof.model.cidr import IpAddress
@@ -19,8 +16,6 @@ from meshproof.model.sampling import (
     NodeSample,
 )
 from meshproof.model.verdict import GapReason
-
-Value = TypeVar("Value")
 
 
 class ProbeOutcome(str, Enum):
@@ -158,7 +153,7 @@ class ProbeSelection:
     def __iter__(self) -> Iterator[Probe]:
         return iter(self._pick(self._probes))
 
-    def _pick(self, column: Sequence[Value]) -> list[Value]:
+    def _pick[Value](self, column: Sequence[Value]) -> list[Value]:
         return list(map(column.__getitem__, self._indexes))
 
     @cached_property

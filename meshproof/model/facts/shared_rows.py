@@ -9,7 +9,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence, Se
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import chain, compress
-from typing import Any, Generic, TypeAlias, TypeVar, cast
+from typing import Any, cast
 
 from meshproof.model.formatting import NodeKey
 from meshproof.model.sampling import OnNode
@@ -17,12 +17,8 @@ from meshproof.model.sampling import OnNode
 MAX_PLAIN_ROWS = 20_000
 
 
-Row = TypeVar("Row", bound=OnNode)
-Table = TypeVar("Table")
-
-
 @dataclass(frozen=True)
-class RowGroup(Generic[Row]):
+class RowGroup[Row: OnNode]:
     """Table rows that several nodes of a region share. Bit i of the hex bitmap `nodes` is `SharedRows.nodes[i]`.
 
     The `node` field of each row is empty.
@@ -33,7 +29,7 @@ class RowGroup(Generic[Row]):
 
 
 @dataclass(frozen=True)
-class SharedRows(Generic[Row]):
+class SharedRows[Row: OnNode]:
     """The table rows (such as routes) of all nodes, each stored once with the nodes that have it.
 
     Iteration restores every row of every node, which takes quadratic time. Use the functions of this module instead.
@@ -55,10 +51,10 @@ class SharedRows(Generic[Row]):
         return (_on_node(row, name) for row, nodes in distinct_rows(self) for _, name in nodes)
 
 
-Rows: TypeAlias = tuple[Row, ...] | SharedRows[Row]
+type Rows[Row: OnNode] = tuple[Row, ...] | SharedRows[Row]
 
 
-class RowCollector(Generic[Row]):
+class RowCollector[Row: OnNode]:
     """Collects the tables of nodes, and shares their rows once there are more than `limit`.
 
     A node's rows with the same `key`, such as its routes to one prefix, keep their order.
@@ -98,19 +94,19 @@ class RowCollector(Generic[Row]):
         return SharedRows(tuple(self._bits), tuple(shared))
 
 
-def distinct_rows(rows: Rows[Row]) -> Iterator[tuple[Row, Sequence[NodeKey]]]:
+def distinct_rows[Row: OnNode](rows: Rows[Row]) -> Iterator[tuple[Row, Sequence[NodeKey]]]:
     """Yield each row with the nodes that have it. The row's own `node` may be empty."""
     if isinstance(rows, SharedRows):
         return ((row, nodes) for group, nodes in zip(rows.groups, rows.members, strict=True) for row in group.rows)
     return ((row, ((row.region, row.node),)) for row in rows)
 
 
-def reporting_nodes(rows: Rows[Row]) -> set[NodeKey]:
+def reporting_nodes[Row: OnNode](rows: Rows[Row]) -> set[NodeKey]:
     """Return the nodes that have a row."""
     return set(rows.nodes) if isinstance(rows, SharedRows) else {(row.region, row.node) for row in rows}
 
 
-def node_tables(
+def node_tables[Row: OnNode, Table](
     rows: Rows[Row], build: Callable[[list[Row]], Table], relevant: Callable[[Row], bool] = lambda _row: True
 ) -> dict[NodeKey, Table]:
     """Return `build(rows of the node)` for each node that has a row.
@@ -145,7 +141,7 @@ def equivalent_nodes(nodes: Iterable[NodeKey], *tables: dict[NodeKey, Any]) -> l
     return list(groups.values())
 
 
-def changed_rows(
+def changed_rows[Row: OnNode](
     old: Rows[Row],
     new: Rows[Row],
     key: Callable[[Row], Hashable],
@@ -172,5 +168,5 @@ def changed_rows(
     return tuple(changed[0]), tuple(changed[1])
 
 
-def _on_node(row: Row, name: str) -> Row:
+def _on_node[Row: OnNode](row: Row, name: str) -> Row:
     return row if row.node == name else cast(Row, replace(cast(Any, row), node=name))

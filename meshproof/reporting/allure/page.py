@@ -36,7 +36,7 @@ MAX_RUNS = 30
 MAX_TITLE = 400
 """The most characters of what is broken in the title. The metadata has the whole text."""
 
-MIN_NODE_VERSION = 20
+MIN_NODE_VERSION = 26
 _TIMEOUT_S = 600
 _LOCK_FILE = Path(__file__).with_name("package-lock.json")
 _INSTALL_NODE = f"install Node.js {MIN_NODE_VERSION} or later with npm, or pass --no-allure"

@@ -1,11 +1,8 @@
 """Reduce probe results to region and node matrices of bounded size."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from meshproof.model.facts import (
     Mtu,
@@ -26,8 +23,6 @@ MAX_ROWS = 24
 
 WITHIN_CLUSTERS = "NET-POD-006"
 """The requirement for pod traffic within a cluster. Its findings say nothing about paths between regions."""
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -104,7 +99,7 @@ def _group_probes(
     return rows.values(), groups
 
 
-def _matrix(
+def _matrix[T](
     rows: Iterable[NodeKey],
     groups: Mapping[tuple[NodeKey, NodeKey], list[T]],
     summarize: Callable[[list[T]], Observation],

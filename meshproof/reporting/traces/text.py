@@ -34,7 +34,7 @@ def format_trace(trace: Trace) -> Iterator[str]:
     rows = _describe_path(trace, result)
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
-        yield "  " + "  ".join(map(str.ljust, row, widths)).rstrip()
+        yield "  " + "  ".join(map(str.ljust, row, widths, strict=False)).rstrip()
     arrived = trace.ttl.arrived if trace.ttl else None
     if result.loss and arrived is not None:
         yield f"  the target received {arrived} of the {result.lost} requests that failed"

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import TypeAlias
 
 from filelock import FileLock
 
@@ -26,7 +25,7 @@ from meshproof.storage.facts import (
 HISTORIES = "histories"
 """The subdirectory of a run that holds the operation histories and pod logs."""
 
-RunnerFactory: TypeAlias = Callable[[Sequence[Experiment]], AbstractContextManager[Callable[[Experiment], Outage]]]
+type RunnerFactory = Callable[[Sequence[Experiment]], AbstractContextManager[Callable[[Experiment], Outage]]]
 """Opens a context for a series of experiments and yields the function that runs one."""
 
 

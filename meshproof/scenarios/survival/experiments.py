@@ -4,8 +4,6 @@ Requirements share outages to keep the disruption short. They run in one series,
 An outage's duration follows from the plan's budgets and the engine's timeouts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta

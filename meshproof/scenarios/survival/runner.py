@@ -1,7 +1,5 @@
 """Run outage experiments: reach steady state, inject the fault, heal it, await recovery and take final reads."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -3,8 +3,6 @@
 Each table has its own client in each region, so that a table that blocks does not delay the others.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time
@@ -13,7 +11,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from itertools import count, cycle, islice
-from typing import TypeAlias
 
 from meshproof.model.errors import MeshproofError
 from meshproof.model.facts.operation import CANARY, TABLE_OPERATIONS, Operation, OperationResult, OperationType
@@ -21,7 +18,7 @@ from meshproof.model.plan import Canary
 from meshproof.probes.database.interface import DatabaseAdapter, DatabaseSession, OperationResponse, SessionError
 from meshproof.scenarios.survival.history import HistoryRecorder
 
-Request: TypeAlias = tuple[OperationType, str, Callable[[int], tuple[int, ...]]]
+type Request = tuple[OperationType, str, Callable[[int], tuple[int, ...]]]
 """(operation type, key, a function that builds the arguments from the operation number)."""
 
 

@@ -5,7 +5,6 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import TypeVar
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.service.clients import Performance
@@ -26,8 +25,6 @@ from meshproof.scenarios.preconditions import health_problem
 from meshproof.scenarios.survival.monitor import MonitorSamples
 from meshproof.scenarios.watch.monitor import SupervisedMonitor
 from meshproof.scenarios.watch.workload import RotatingWorkload
-
-T = TypeVar("T")
 
 TICK_S = 1.0
 BASELINE_TIMEOUT = timedelta(minutes=1)
@@ -337,7 +334,7 @@ def _state(up: list[bool]) -> str:
     return "degraded" if any(up) else "down"
 
 
-def _take(items: list[T]) -> tuple[T, ...]:
+def _take[T](items: list[T]) -> tuple[T, ...]:
     """Remove and return the items of a list to which other threads append."""
     taken = tuple(items)
     del items[: len(taken)]

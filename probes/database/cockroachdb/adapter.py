@@ -7,7 +7,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import zip_longest
-from typing import Any, TypeVar
+from typing import Any
 
 from meshproof.analysis.dns.zones import zone_of
 from meshproof.analysis.formation.connections import is_http_open, may_log_in, needs_port
@@ -66,8 +66,6 @@ from meshproof.probes.database.interface import (
 )
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
-
-T = TypeVar("T")
 
 QUERY_TIMEOUT = timedelta(seconds=20)
 """Client-side timeout of short statements. Status queries have `database.query_timeout`."""
@@ -730,7 +728,7 @@ def _run_within_query_timeout(session: SqlSession, timeout: timedelta, text: str
         raise DatabaseError(f"{error}; {remedy}", error.code, timed_out=True) from error
 
 
-def _collect(part: str, read: Callable[[], T], default: T, gaps: list[Gap]) -> T:
+def _collect[T](part: str, read: Callable[[], T], default: T, gaps: list[Gap]) -> T:
     """Return the result of `read` or, with a gap in that part of the facts, the default."""
     try:
         return read()

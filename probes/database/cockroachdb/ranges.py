@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import chain, repeat
-from typing import Any, TypeAlias
+from typing import Any
 
 from meshproof.analysis.formation.refusals import MISMATCHES
 from meshproof.model.facts import Gap, Placement, Replica
@@ -72,7 +72,7 @@ class RangeState:
     table: str
 
 
-Ranges: TypeAlias = dict[int, RangeState]
+type Ranges = dict[int, RangeState]
 """The state of each range, by range ID. The ranges of one row of a listing share one object."""
 
 

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise, permutations
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple
 
 from meshproof.model.facts import (
     DatabaseNode,
@@ -24,10 +24,8 @@ from meshproof.model.facts import (
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.workload import TABLES
 
-T = TypeVar("T")
-
-Rows: TypeAlias = Sequence[Mapping[str, Any]]
-QueryFunction: TypeAlias = Callable[[str], Rows]
+type Rows = Sequence[Mapping[str, Any]]
+type QueryFunction = Callable[[str], Rows]
 """Runs a statement and returns rows keyed by column name. Raises `DatabaseError`."""
 
 ALLOW_INTERNALS = "SET allow_unsafe_internals = on"
@@ -189,7 +187,7 @@ def read_liveness(query: QueryFunction) -> dict[int, Liveness]:
     }
 
 
-def _column(row: Mapping[str, Any], name: str, kind: type[T]) -> T:
+def _column[T](row: Mapping[str, Any], name: str, kind: type[T]) -> T:
     """Return the value of a row's column. Raises TypeError if it is NULL or not of the type `kind`."""
     if not isinstance(value := row[name], kind):
         raise TypeError(name)

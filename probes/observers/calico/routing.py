@@ -4,7 +4,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
-from typing import TypeAlias
 
 from meshproof.analysis.parsers.bird import BirdParseError, parse_clock, parse_protocols, parse_routes
 from meshproof.analysis.routing.stability import READING_INTERVAL, SessionWatch
@@ -46,7 +45,7 @@ printf '%s\n' "$routes" | sed -e 1d -e '/^[[:space:]]*$/d' -e 's/\( \[[^ ]*\) [0
 After BIRD's banner, each row has all paths to one prefix, without the time at which the node learned them.
 """
 
-SessionReader: TypeAlias = Callable[[Cluster, AgentPod], list[BgpSession]]
+type SessionReader = Callable[[Cluster, AgentPod], list[BgpSession]]
 
 
 class BirdDownError(ProbeError):

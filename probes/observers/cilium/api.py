@@ -9,7 +9,7 @@ from functools import lru_cache
 from http import HTTPStatus
 from ipaddress import IPv4Address
 from itertools import chain
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from meshproof.analysis.parsers.cilium import CiliumParseError, without_logs
 from meshproof.kube.cluster import Cluster, KubeObject
@@ -25,7 +25,6 @@ CONTAINER = "cilium-agent"
 TIMED_OUT = 124
 """The exit code of `timeout` if it ended the command."""
 
-T = TypeVar("T")
 
 _PRELUDE = r"""
 cilium=$(command -v cilium-dbg || command -v cilium) || { echo 'neither cilium-dbg nor cilium found' >&2; exit 127; }
@@ -68,7 +67,7 @@ class CliOutput:
             return f"timed out: {message}" if message else "timed out"
         return message or f"exit code {self.exit_code}"
 
-    def read(self, parse: Callable[[str], T]) -> T:
+    def read[T](self, parse: Callable[[str], T]) -> T:
         """Parse stdout. Raises ExecFailed if the command failed or its output is unrecognized."""
         if self.exit_code:
             raise ExecFailed(f"exit code {self.exit_code}: {self.summary}")
@@ -234,7 +233,7 @@ def split_outputs(output: str) -> dict[str, CliOutput]:
     return {name: CliOutput(int(code), text, error.strip()) for name, text, code, error in _FRAME.findall(output)}
 
 
-def query_agents(
+def query_agents[T](
     clusters: Clusters,
     agents: list[AgentPod],
     commands: Mapping[str, str | Table],

@@ -13,7 +13,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import TypeAlias, TypeVar
 
 from meshproof.analysis.parsers.cilium import (
     IDENTITY_BITS,
@@ -76,8 +75,6 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
-T = TypeVar("T")
-
 COMMANDS: dict[str, str | Table] = {
     **STATUS,
     "nodes": NODE_LIST,
@@ -87,13 +84,13 @@ COMMANDS: dict[str, str | Table] = {
 }
 TROUBLESHOOT = '"$cilium" troubleshoot clustermesh'
 
-Listings: TypeAlias = Mapping[NodeKey, Sequence[ListedIdentity]]
+type Listings = Mapping[NodeKey, Sequence[ListedIdentity]]
 """The output of `cilium-dbg identity list`, by the agent's region and node."""
 
-Missing: TypeAlias = dict[tuple[str, str, str], tuple[int, ...]]
+type Missing = dict[tuple[str, str, str], tuple[int, ...]]
 """Numeric identities, by the agent's region and node and the name of the cluster that allocated them."""
 
-IsNeeded: TypeAlias = Callable[[str, str], bool]
+type IsNeeded = Callable[[str, str], bool]
 """Whether other clusters must have the identities of a (region, namespace)."""
 
 
@@ -120,7 +117,7 @@ class _AgentFacts:
         if ages := list(success_ages(sample)):
             self.health_age = max(*ages, self.health_age or 0.0)
 
-    def read(
+    def read[T](
         self, agent: AgentPod, part: str, subject: str, output: CliOutput, parse: Callable[[str], tuple[T, ...]]
     ) -> tuple[T, ...]:
         """Parse a command's output. On failure, record a gap for the `Federation` field `part` and return ()."""

@@ -127,7 +127,7 @@ def find_node_cache(pods: Iterable[KubeObject]) -> KubeObject | None:
 
 def server_container(pod: KubeObject) -> KubeObject:
     """Return the container that reads the DNS configuration; by default the first."""
-    containers = pod["spec"].get("containers") or [{}]
+    containers: list[KubeObject] = pod["spec"].get("containers") or [{}]
     return next(
         (container for container in containers if any(_flag(container, name) for name in _CONFIG_FLAGS)), containers[0]
     )

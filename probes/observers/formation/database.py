@@ -20,6 +20,9 @@ from meshproof.probes.observers.formation.workloads import list_pods
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
+lazy from meshproof.probes.database import rows
+lazy from meshproof.probes.database.cockroachdb import adapter, console, rebalancing
+lazy from meshproof.probes.database.postgresql import patroni
 
 
 # Its writes are replicated to the other regions. It lets `loss` go first, for which the port scans wait.
@@ -101,7 +104,6 @@ def check_own_throughput(clusters: Clusters, probe_set: ProbeSet, row: CrossRegi
     """
     if row.seen is not None or row.repetition is None or row.repetition.control_failure:
         return row
-    from meshproof.probes.database import rows  # psycopg is slow to load, and every process imports the observers
 
     echo = ["python3", "-ISc", f"import sys; sys.stdout.buffer.write(sys.stdin.buffer.read({row.size}))"]
     pods = {pod.region: pod for pod in probe_set.clients() if pod.region in (row.written_in, row.read_in)}
@@ -119,9 +121,6 @@ def check_own_throughput(clusters: Clusters, probe_set: ProbeSet, row: CrossRegi
 
 def observe_without_login(clusters: Clusters, tunnels: Tunnels, unlisted: Collection[str] = ()) -> Database:
     """Collect health and range counts from the HTTP port. Raises ProbeError."""
-    from meshproof.probes.database.cockroachdb import adapter, console, rebalancing
-    from meshproof.probes.database.postgresql import patroni
-
     plan, members = database_of(clusters.fleet.plan), member_cache(clusters, unlisted)
     members.refresh()
     parts = (*adapter.STATUS_PARTS, *adapter.WRITE_PARTS, "gateways")

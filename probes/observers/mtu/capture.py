@@ -9,13 +9,19 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from io import BytesIO
 from ipaddress import IPv4Address, IPv4Network
-from typing import Any, TypeAlias
+from typing import Any
+
+lazy from scapy.contrib.geneve import GENEVE
+lazy from scapy.layers.inet import IP
+lazy from scapy.layers.inet import UDP as UdpLayer  # noqa: N811 - a layer, not a number
+lazy from scapy.layers.vxlan import VXLAN
+lazy from scapy.utils import RawPcapWriter
 
 from meshproof.model.facts import CapturedPacket
 from meshproof.model.plan import GENEVE_PORT, Encryption
 from meshproof.probes.observers.mtu.crafted_packets import DISCARD_PORT, ETHERTYPE_IPV4, IP_IN_IP, UDP
 
-BpfProgram: TypeAlias = list[list[int]]
+type BpfProgram = list[list[int]]
 """Classic BPF instructions as [opcode, jt, jf, k]."""
 
 SNAP_BYTES = 256
@@ -220,8 +226,6 @@ def dissect(data: bytes) -> CapturedPacket:
         ValueError: the data does not start with an IPv4 header.
     """
     # Imported lazily: these layers take 0.5 s to load, and scapy.all three times as long.
-    from scapy.layers.inet import IP
-    from scapy.layers.inet import UDP as UdpLayer  # noqa: N811 - a layer, not a number
 
     if len(data) < 20 or data[0] >> 4 != 4:
         raise ValueError("not an IPv4 packet")
@@ -249,12 +253,7 @@ def dissect(data: bytes) -> CapturedPacket:
 
 def parse_tunnel(port: int, payload: bytes) -> Any:
     """Parse Geneve, recognized by its port or header, or else VXLAN. Return None without an inner IP packet."""
-    from scapy.layers.inet import IP
-    from scapy.layers.vxlan import VXLAN
-
     if port == GENEVE_PORT or payload.startswith(GENEVE_PREFIX):
-        from scapy.contrib.geneve import GENEVE
-
         header: Any = GENEVE(payload)
     else:
         header = VXLAN(payload)
@@ -263,8 +262,6 @@ def parse_tunnel(port: int, payload: bytes) -> Any:
 
 def encode_pcap(packets: Sequence[tuple[float, bytes]]) -> str:
     """Return (Unix time in seconds, packet) pairs as a base64-encoded pcap file."""
-    from scapy.utils import RawPcapWriter
-
     file = BytesIO()
     writer = RawPcapWriter(file, linktype=LINKTYPE_IPV4, endianness="<", snaplen=SNAP_BYTES)
     writer.write_header(None)

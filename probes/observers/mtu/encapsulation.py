@@ -9,8 +9,6 @@ Each step runs on all hosts concurrently:
 5. Pods report the crafted packets that they received.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from base64 import b64decode, b64encode
@@ -20,7 +18,6 @@ from dataclasses import dataclass, field, replace
 from functools import cache
 from ipaddress import IPv4Address
 from itertools import combinations
-from typing import TypeAlias, TypeVar
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
@@ -82,9 +79,8 @@ NEEDS_CLEARTEXT = "needs cni.encryption: none, because the control packets betwe
 MARK_PREFIX = b"mark "
 BEFORE, AFTER, EXTERNAL = "before", "after", "external"
 
-AgentHost: TypeAlias = ProbePod | VantagePoint
-Result = TypeVar("Result")
-AgentResponses: TypeAlias = dict[AgentHost, tuple[Response, ...] | ProbeError]
+type AgentHost = ProbePod | VantagePoint
+type AgentResponses = dict[AgentHost, tuple[Response, ...] | ProbeError]
 
 
 def crafting_skip_reason(fleet: Fleet) -> str:
@@ -641,7 +637,7 @@ def parse_tunnel_devices(
     )
 
 
-def _first_result(
+def _first_result[Result](
     kind: ops.OperationType[..., Result], responses: Sequence[Response] | ProbeError
 ) -> Result | ProbeError:
     try:

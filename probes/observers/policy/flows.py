@@ -5,13 +5,10 @@ the timeout, so that load is not mistaken for a denial. An undeclared flow that 
 On a dead path, a flow is sent once and is not waited for, and a control fails without being sent.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import TypeAlias
 
 from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow, resolve_trials
 from meshproof.kube.cluster import Cluster
@@ -273,7 +270,7 @@ def control_passed(control: FlowSpec, outcome: ProbeOutcome) -> bool:
     return outcome is ProbeOutcome.OPEN or (control.kind == "connect" and outcome is ProbeOutcome.REFUSED)
 
 
-_Arrivals: TypeAlias = Mapping[str, Mapping[str, int]]
+type _Arrivals = Mapping[str, Mapping[str, int]]
 """Per protocol, the number of arrivals by datagram mark or by "PORT SOURCE"."""
 
 

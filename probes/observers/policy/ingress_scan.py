@@ -180,4 +180,4 @@ def _scan_ports(cluster: Cluster, matrix: FlowMatrix, scan: _Scan, ports: Sequen
 def _controls_pass(clusters: Clusters, matrix: FlowMatrix, controls: Sequence[FlowSpec]) -> bool:
     retried = [replace(control, must_pass=True) for control in controls]
     outcomes = (trial.outcome for trial in probe_flows(clusters, matrix.endpoints, retried).trials)
-    return bool(controls) and all(map(control_passed, controls, outcomes))
+    return bool(controls) and all(map(control_passed, controls, outcomes, strict=False))

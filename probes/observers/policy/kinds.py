@@ -152,7 +152,7 @@ def _last_applied(stored: KubeObject) -> KubeObject:
     metadata = stored["metadata"]
     try:
         applied = json.loads((metadata.get("annotations") or {})[LAST_APPLIED])
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return stored
     return {**applied, "metadata": metadata}
 

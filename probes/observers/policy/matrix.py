@@ -42,13 +42,13 @@ class Peer:
         """Return the probe kind for a TCP port of the peer: only a test listener sends a greeting."""
         return "tcp" if ("TCP", port) in self.participant.listening else "connect"
 
-    def shares_node(self, other: "Peer") -> bool:
+    def shares_node(self, other: Peer) -> bool:
         """Return whether this peer and `other` are on the same node."""
         return self.region == other.region and self.participant.node == other.participant.node
 
     def flow_to(
         self,
-        target: "Peer",
+        target: Peer,
         kind: str,
         port: int,
         *,
@@ -94,7 +94,7 @@ class FlowMatrix:
     def _sctp_nodes(self) -> set[NodeKey]:
         return nodes_with_sctp(self.participants())
 
-    def extended(self, endpoints: Iterable[FlowEndpoint]) -> "FlowMatrix":
+    def extended(self, endpoints: Iterable[FlowEndpoint]) -> FlowMatrix:
         """Return a matrix with further endpoints. The indexes of the present ones stay valid."""
         return replace(self, endpoints=(*self.endpoints, *endpoints))
 

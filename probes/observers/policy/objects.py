@@ -192,7 +192,7 @@ def _other_networks(annotations: Mapping[str, str]) -> tuple[str, ...]:
     try:
         status = sorted(json.loads(annotations[_NETWORK_STATUS]), key=lambda network: not network.get("default"))
         attached = [str(network["name"]) for network in status if network["name"] != status[0]["name"]]
-    except (AttributeError, KeyError, TypeError, ValueError):
+    except AttributeError, KeyError, TypeError, ValueError:
         attached = []
     replaced = annotations.get("v1.multus-cni.io/default-network")
     return tuple(filter(None, (*(attached or [annotations.get(_NETWORKS, "")]), replaced)))

@@ -124,7 +124,7 @@ def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerforma
 
 
 def _measure_throughput(
-    transfers: "Transfers", compared: list[NodePair], budgets: Budgets, condition: DatabaseCondition
+    transfers: Transfers, compared: list[NodePair], budgets: Budgets, condition: DatabaseCondition
 ) -> tuple[list[ThroughputSample], dict[NodePair, ThroughputSample]]:
     """Return short throughput samples that cover every node, and samples by pair that compare pods with nodes.
 

@@ -10,7 +10,6 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
-from typing import TypeAlias
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -88,8 +87,8 @@ class LoginProbe:
     user: str
 
 
-AuthProbe: TypeAlias = HandshakeProbe | LoginProbe
-_Result: TypeAlias = tuple[str, AuthProbe, Handshake]
+type AuthProbe = HandshakeProbe | LoginProbe
+type _Result = tuple[str, AuthProbe, Handshake]
 """A probe, with its source region and the agent's result."""
 
 

@@ -247,7 +247,7 @@ def key_fingerprint(pem: str) -> str:
         key = serialization.load_pem_private_key(match[0].encode(), password=None)
     except TypeError:
         raise ValueError("password-protected private key") from None
-    except (ValueError, UnsupportedAlgorithm):  # the message might contain key material
+    except ValueError, UnsupportedAlgorithm:  # the message might contain key material
         raise ValueError("malformed or unsupported private key") from None
     return _fingerprint(key.public_key())
 

@@ -4,8 +4,6 @@ The runner makes these connections through a tunnel, because whoever may exec in
 there. TLS ends at the runner, so the pod relays only encrypted bytes.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import time
@@ -13,7 +11,6 @@ from collections.abc import Collection, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import TYPE_CHECKING, TypeAlias
 
 from meshproof.analysis.formation.connections import login_database
 from meshproof.concurrency import map_concurrently
@@ -23,16 +20,15 @@ from meshproof.model.plan import DatabasePlan
 from meshproof.probes.database.interface import DatabaseError, Dialer
 from meshproof.probes.observers.database_pods import MemberPod
 from meshproof.probes.observers.tls.certificates import HTTP2_PREFACE, HTTP2_SETTINGS
-
-if TYPE_CHECKING:
-    from meshproof.probes.database.session import SqlSession
+lazy from meshproof.probes.database import session
+lazy from meshproof.probes.database.session import SqlSession
 
 TIMEOUT = timedelta(seconds=10)
 
 FIND_USERS = "SELECT rolname FROM pg_catalog.pg_roles WHERE rolname IN ({})"
 """The query for which users exist. The view needs no privilege in PostgreSQL, and CockroachDB has it too."""
 
-Route: TypeAlias = tuple[str, MemberPod]
+type Route = tuple[str, MemberPod]
 """The region of a client, and the pod at which it logs in."""
 
 
@@ -82,7 +78,6 @@ class ControlClient:
         return Login(source, member.region, member.name, port, LoginKind.AUTHORIZED, self.access.user, accepted, detail)
 
     def _open_session(self, source: str, member: MemberPod) -> SqlSession:
-        from meshproof.probes.database import session  # psycopg is slow to load, and every process imports observers
 
         parameters = session.login_parameters(self.access) | {"dbname": login_database(self.plan)}
         if "password" not in parameters:  # nothing secret is sent, and other requirements judge the certificate

@@ -5,14 +5,16 @@ from base64 import b64encode
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
-from typing import Any, TypeAlias
+from typing import Any
+
+lazy from scapy.layers import inet
 
 from meshproof.model.facts.trace import CapturePoint, TracedPacket
 from meshproof.model.plan import Encapsulation
 from meshproof.probes.observers.mtu.capture import LINKTYPE_IPV4, parse_tunnel
 from meshproof.probes.observers.mtu.crafted_packets import IP_IN_IP, UDP
 
-SocketAddress: TypeAlias = tuple[str, int]
+type SocketAddress = tuple[str, int]
 
 _SECTION_HEADER, _INTERFACE, _PACKET, _IF_NAME = 0x0A0D0D0A, 1, 6, 2  # draft-ietf-opsawg-pcapng
 _OPTIONS_WITH_VALUE = {"MSS": "MSS", "WScale": "window scale"}
@@ -62,8 +64,6 @@ class Frame:
 
 def decode(data: bytes) -> Headers | None:
     """Decode a captured IPv4 packet's headers, the inner ones if it is tunnelled; None unless it is TCP or UDP."""
-    from scapy.layers import inet  # slow to load
-
     outer = inet.IP(data)
     ip, encapsulation, payload = outer, Encapsulation.NONE, data[4 * outer.ihl :]
     if outer.proto == IP_IN_IP:

@@ -73,7 +73,7 @@ class Resources(Section):
 class Probes(Section):
     """The probe pods that are deployed in each cluster."""
 
-    image: Word = setting("any container image with Python 3.8 or later", default="python:3.12-slim")
+    image: Word = setting("any container image with Python 3.8 or later", default="python:3.15-slim")
     namespace: DnsLabel = setting("the namespace of the probe pods", default="meshproof")
     host_network: Flag | None = setting(
         "whether to run hostNetwork probe pods; by default true from the tier node-access", default=None

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 from math import ceil, comb
-from typing import TypeVar
 
 from meshproof.analysis.underlay.security_groups.flow_sets import ANYWHERE
 from meshproof.model.plan import Encapsulation, Plan
@@ -26,8 +25,6 @@ from meshproof.provision.infrastructure.aws import preflight, resources
 from meshproof.provision.infrastructure.aws.resources import ensure, state_of
 from meshproof.provision.infrastructure.state import ProvisioningRun, StateDirectory
 from meshproof.provision.steps import Step, StepContext, StepRunner
-
-T = TypeVar("T")
 
 _HOST_KEYS = re.compile("BEGIN SSH HOST KEY KEYS(.*?)END SSH HOST KEY KEYS", re.DOTALL)
 
@@ -97,7 +94,7 @@ class AwsInfrastructure:
         """Delete the run's resources. A failure in one region does not stop the others."""
         self._each_region("delete resources", lambda ec2: resources.delete_all(ec2, run_id))
 
-    def _each_region(self, name: str, action: Callable[[Ec2], T], timeout: float = 900) -> dict[str, T]:
+    def _each_region[T](self, name: str, action: Callable[[Ec2], T], timeout: float = 900) -> dict[str, T]:
         def in_region(region: str, step: StepContext) -> T:
             return action(Ec2(region, step))
 

@@ -5,7 +5,6 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from meshproof.concurrency import map_concurrently
 from meshproof.model.plan import Plan, RegionPlan
@@ -28,8 +27,6 @@ from meshproof.provision.infrastructure import (
 from meshproof.provision.infrastructure.azure.template import NIC, NSG, PEERING, PUBLIC_IP, VM, VNET, ArmTemplate, Json
 from meshproof.provision.infrastructure.state import ProvisioningRun, StateDirectory
 from meshproof.provision.steps import Step, StepRunner
-
-T = TypeVar("T")
 
 GROUP = "Microsoft.Resources/resourceGroups"
 DISK = "Microsoft.Compute/disks"
@@ -99,7 +96,7 @@ class AzureInfrastructure:
                 raise CompoundError("the resource group is left, with billed resources", [error, second]) from error
             raise CompoundError("the VMs, disks and public IP addresses are deleted", [error]) from error
 
-    def _step(self, name: str, action: Callable[[Az], T], scope: str = "", timeout: float = 1800) -> Step[T]:
+    def _step[T](self, name: str, action: Callable[[Az], T], scope: str = "", timeout: float = 1800) -> Step[T]:
         return Step(name, scope, lambda step: action(Az(self.settings.subscription, step)), timeout)
 
     def _check(self, region: RegionPlan, az: Az) -> None:

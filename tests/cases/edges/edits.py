@@ -76,7 +76,7 @@ class Edit:
             return value
         if get_origin(kind) is tuple:
             kinds = get_args(kind)
-            return tuple(map(self._convert, kinds[:1] * len(value) if ... in kinds else kinds, value))
+            return tuple(map(self._convert, kinds[:1] * len(value) if ... in kinds else kinds, value, strict=False))
         if is_dataclass(kind):
             return kind(**self._convert_fields(kind, value))
         if kind is timedelta:

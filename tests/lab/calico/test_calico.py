@@ -1,7 +1,5 @@
 """The simulated Calico applies changes to its resources to the nodes."""
 
-from __future__ import annotations
-
 import json
 from contextlib import contextmanager
 from ipaddress import IPv4Address, IPv4Network

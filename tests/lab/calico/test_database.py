@@ -1,7 +1,5 @@
 """Replication, mTLS and failover of the lab's PostgreSQL cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """The lab's cluster DNS resolves the names of other regions and of the internet."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Network policy enforcement in the aws-calico lab."""
 
-from __future__ import annotations
-
 import json
 from contextlib import contextmanager
 

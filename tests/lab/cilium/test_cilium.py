@@ -1,7 +1,5 @@
 """Connectivity, IPAM and Cluster Mesh behaviour of the azure-cilium lab."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Facts of a healthy Cilium Cluster Mesh with three clusters of three k3s servers."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 

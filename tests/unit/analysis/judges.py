@@ -1,7 +1,5 @@
 """Map requirement ids to checks, and run them on a set of synthetic facts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, fields
 

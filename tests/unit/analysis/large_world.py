@@ -3,8 +3,6 @@
 python -m tests.unit.analysis.large_world PROFILE NODES_PER_REGION FOLDER
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Each Cilium fault violates exactly the expected requirements, and the findings locate it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Missing Cilium facts make verdicts inconclusive, never met or violated."""
 
-from __future__ import annotations
-
 from dataclasses import fields, replace
 
 import pytest

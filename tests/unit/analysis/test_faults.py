@@ -1,7 +1,5 @@
 """Test that each fault in a Calico mesh violates exactly the expected requirements and names the affected object."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

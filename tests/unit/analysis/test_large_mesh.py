@@ -1,7 +1,5 @@
 """Test the checks on sampled node pairs and shared rows, and that the number of probes grows linearly."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Every check refers to a known requirement, and every requirement has a check."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

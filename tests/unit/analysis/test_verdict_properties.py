@@ -1,7 +1,5 @@
 """Properties that hold for every judge, and edge cases of individual checks."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import fields, replace
 from ipaddress import IPv4Address, IPv4Network

@@ -1,7 +1,5 @@
 """Build synthetic facts for a healthy Calico mesh, with helpers to inject faults."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, IPv4Network

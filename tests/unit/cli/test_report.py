@@ -137,7 +137,7 @@ def test_rejects_damaged_folder(run, capsys, name, damage, message):
     ("programs", "message"),
     [
         ({}, "node is not on the PATH"),
-        ({"node": "echo v18.20.4"}, "install Node.js 20 or later"),
+        ({"node": "echo v18.20.4"}, "install Node.js 26 or later"),
         ({"node": "echo v22.0.0"}, "npm is not on the PATH"),
         ({"node": "echo v22.0.0", "npm": "echo ENOTFOUND; exit 1"}, "npm exited with code 1: ENOTFOUND"),
         ({"node": "echo v22.0.0", "npm": ""}, "Allure wrote no complete page"),

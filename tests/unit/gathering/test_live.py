@@ -1,7 +1,5 @@
 """Setup and teardown of a live environment and its probe pods, including after errors."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A lab topology, its initial objects and their parsed Calico resources."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshproof.lab.calico.resources import (

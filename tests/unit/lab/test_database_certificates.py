@@ -1,7 +1,5 @@
 """The lab database's CAs, certificates and Secrets."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -53,7 +51,7 @@ def usages(cert):
 def is_signed_by(leaf, ca):
     try:
         leaf.verify_directly_issued_by(ca)
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True
 

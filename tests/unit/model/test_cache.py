@@ -1,7 +1,5 @@
 """Memoization of values derived from facts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from meshproof.model.cache import cached_on_facts

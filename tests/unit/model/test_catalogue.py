@@ -1,7 +1,5 @@
 """Consistency of the requirement catalogue, and its validation errors."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Longest-prefix match and overlap detection, compared with brute force."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations
 

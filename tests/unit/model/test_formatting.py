@@ -1,7 +1,5 @@
 """Formatting and grouping of objects in findings."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshproof.model.formatting import describe_members, format_list, group_by_location, pluralize

@@ -1,7 +1,5 @@
 """Test that a sample of node pairs covers every node in every directed region pair, with a bounded load."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from hypothesis import given

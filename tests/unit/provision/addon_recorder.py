@@ -1,7 +1,5 @@
 """Run the add-on stage with kubectl and helm replaced by a recorder."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The add-on stage's command lines, and its manifests as checked by the linter and the checks."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from base64 import b64decode, b64encode

@@ -1,7 +1,5 @@
 """The ssh command lines, as parsed by `ssh -G`."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

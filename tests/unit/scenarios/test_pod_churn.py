@@ -1,7 +1,5 @@
 """Convergence polling and sample recording of the pod churn scenario."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from ipaddress import IPv4Address

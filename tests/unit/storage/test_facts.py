@@ -1,7 +1,5 @@
 """Files of facts: lossless, plain JSON rows, reproducible and redacted."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

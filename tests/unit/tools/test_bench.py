@@ -1,7 +1,5 @@
 """Tests for the benchmark's ratios, relay, baseline export and usage errors."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import closing

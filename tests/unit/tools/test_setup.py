@@ -1,7 +1,5 @@
 """Tests for .ci/setup.sh and the dependency locks."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

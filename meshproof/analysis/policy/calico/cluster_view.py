@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from enum import Enum
 from functools import cached_property
 from math import inf
-from typing import TypeAlias
 
 from meshproof.analysis.policy.additive import parse_specs
 from meshproof.analysis.policy.calico.conversion import convert_cluster_policy, convert_network_policy
@@ -42,7 +41,7 @@ from meshproof.analysis.policy.settings import CALICO_TIERS
 from meshproof.model.cidr import IpAddress
 from meshproof.model.formatting import grouped
 
-Selectable: TypeAlias = Endpoint | HostEndpoint | NetworkSet
+type Selectable = Endpoint | HostEndpoint | NetworkSet
 
 _PARSERS: Mapping[PolicyKind, Callable[[Policy], CalicoPolicy]] = {
     PolicyKind.GLOBAL_NETWORK_POLICY: parse_calico_policy,

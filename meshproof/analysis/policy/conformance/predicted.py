@@ -4,8 +4,6 @@ Calico network sets and `ipBlock` lists can enumerate remote pods. A controller 
 exist; a manually maintained list never has them. The lists are not read at probe time, so either case is possible.
 """
 
-from __future__ import annotations
-
 from bisect import bisect
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace

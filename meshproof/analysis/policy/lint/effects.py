@@ -1,7 +1,5 @@
 """Detect policy manifests that unintentionally deny all traffic or block DNS."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 

@@ -104,7 +104,7 @@ def read_manifests(file: str, text: str) -> Iterator[PolicyManifest | LintFindin
 class _RedefiningLoader(yaml.SafeLoader):
     """Allows redefining an anchor, as YAML 1.2.2 (3.2.2.2) and Go's parsers do and PyYAML does not."""
 
-    def compose_node(self, parent: yaml.Node | None, index: int) -> yaml.Node | None:
+    def compose_node(self, parent: yaml.Node | None, index: yaml.Node | int | None) -> yaml.Node:
         event = self.peek_event()  # type: ignore[no-untyped-call]
         if not isinstance(event, yaml.AliasEvent):
             self.anchors.pop(event.anchor, None)

@@ -83,7 +83,7 @@ class LintResult:
         levels = list(LintLevel)
         return any(map(self.count, levels[: levels.index(threshold) + 1]))
 
-    def without(self, checks: Container[str]) -> "LintResult":
+    def without(self, checks: Container[str]) -> LintResult:
         """Return the result without the findings of these rule ids."""
         kept = tuple(finding for finding in self.findings if finding.check not in checks)
         return replace(self, findings=kept, ignored=self.ignored + len(self.findings) - len(kept))

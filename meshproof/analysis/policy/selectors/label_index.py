@@ -9,7 +9,6 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import reduce
 from operator import and_, or_
-from typing import TypeAlias
 
 from meshproof.analysis.policy.selectors import label_selector
 from meshproof.analysis.policy.selectors.syntax import (
@@ -28,7 +27,7 @@ from meshproof.analysis.policy.selectors.syntax import (
 )
 from meshproof.model.formatting import grouped
 
-RequiredLabels: TypeAlias = Mapping[str, frozenset[str]]
+type RequiredLabels = Mapping[str, frozenset[str]]
 """The accepted values of each required label."""
 
 

@@ -3,12 +3,10 @@
 An absent label satisfies `NotIn` and `DoesNotExist`. `In` requires the label even if the value is the empty string.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, TypeAlias
+from typing import Any
 
 from meshproof.model.formatting import format_list
 
@@ -59,7 +57,7 @@ class LabelRequirement:
         return f"{self.key} {'exists' if self.operator is LabelOperator.EXISTS else 'does not exist'}"
 
 
-Selector: TypeAlias = tuple[LabelRequirement, ...]
+type Selector = tuple[LabelRequirement, ...]
 """A conjunction of requirements. The empty selector matches everything."""
 
 

@@ -10,7 +10,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from itertools import count
-from typing import TypeAlias
 
 from meshproof.analysis.policy.selectors.endpoint_labels import (
     ACCOUNT_PREFIX,
@@ -51,7 +50,7 @@ _ALL_NUMBERS = IntervalSet(((0, 2**129),))
 _DEFAULT_VALUE = "other"
 _ALIASES = {f"{NAMESPACE_PREFIX}{NAME}": NAMESPACE, f"{ACCOUNT_PREFIX}{NAME}": SERVICE_ACCOUNT}
 
-Literals: TypeAlias = frozenset[Selector]
+type Literals = frozenset[Selector]
 
 
 class UndecidedError(Exception):

@@ -4,19 +4,17 @@ The lexer is contextual because operators are not reserved words: `in == "x"` te
 tabs are whitespace, so the trailing newline of a folded YAML block is a syntax error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
-from typing import Any, TypeAlias
+from typing import Any
 
 from lark import Lark, Token, Transformer, UnexpectedCharacters, UnexpectedInput, UnexpectedToken, v_args
 
 from meshproof.analysis.policy.sets import IntervalSet
 
-Labels: TypeAlias = Mapping[str, str]
-Predicate: TypeAlias = Callable[[Labels], bool]
+type Labels = Mapping[str, str]
+type Predicate = Callable[[Labels], bool]
 
 _GRAMMAR = r"""
 ?start: disjunction

@@ -4,14 +4,11 @@ A flow is a source address, an IP protocol and a destination port or ICMP type a
 boxes in these three dimensions, so its cost does not depend on the number of addresses or ports.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import reduce
 from ipaddress import IPv4Address, IPv4Network, summarize_address_range
 from operator import or_
-from typing import TypeAlias
 
 from meshproof.analysis.policy.sets import IntervalSet
 from meshproof.model.formatting import format_list, grouped
@@ -21,7 +18,7 @@ PROTOCOL_NAMES = {ICMP: "ICMP", IPIP: "IP-in-IP (protocol 4)", TCP: "TCP", UDP: 
 WITH_PORTS = (TCP, UDP)
 ANYWHERE = IPv4Network("0.0.0.0/0")
 
-Interval: TypeAlias = tuple[int, int]
+type Interval = tuple[int, int]
 """Inclusive lower and upper bound."""
 
 ANY_PROTOCOL: Interval = (0, 255)

@@ -1,7 +1,5 @@
 """Detection of disagreements between control plane and data path."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Partitions between regions are distinguished from node failures and missing probe results."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

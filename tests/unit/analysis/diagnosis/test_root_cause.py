@@ -1,7 +1,5 @@
 """Root cause selection and causal links between violations."""
 
-from __future__ import annotations
-
 from graphlib import TopologicalSorter
 
 import pytest

@@ -1,7 +1,5 @@
 """Build healthy DNS facts for either lab profile, and modify them in tests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cache

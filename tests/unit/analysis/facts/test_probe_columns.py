@@ -1,7 +1,5 @@
 """Test the selection of probes by scope and protocol."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import product
 

@@ -1,11 +1,9 @@
 """Build conforming database and workload facts of both engines for tests to modify."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import permutations
-from typing import Any, TypeVar
+from typing import Any
 
 from meshproof.analysis.formation.members import planned_members
 from meshproof.model.facts import (
@@ -37,10 +35,9 @@ exec /cockroach/cockroach start --logtostderr --certs-dir /cockroach/cockroach-c
   --advertise-host $(hostname -f) --http-addr 0.0.0.0 --join {join} \\
   --locality=cloud=aws,region={region} --cache $(expr $MEMORY_LIMIT_MIB / 4)MiB
 """
-F = TypeVar("F", Database, Workloads)
 
 
-def change(
+def change[F: (Database, Workloads)](
     facts: F, collection: str, alter: Callable[[Any], Any], where: Callable[[Any], bool] = lambda item: True
 ) -> F:
     """Apply `alter` to the items of a collection that match `where`; a result of None removes the item."""

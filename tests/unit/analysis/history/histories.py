@@ -1,7 +1,5 @@
 """Build histories by hand, or generate them from a linearizable model."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from hypothesis import strategies as st

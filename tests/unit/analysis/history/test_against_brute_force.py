@@ -1,7 +1,5 @@
 """Compare the history checkers with brute force on small histories, and seed anomalies into valid ones."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import chain, combinations, permutations
 

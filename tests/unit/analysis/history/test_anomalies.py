@@ -1,7 +1,5 @@
 """Minimal histories for each anomaly, and similar histories that are valid."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshproof.analysis.history.anomaly import AnomalyKind

@@ -1,7 +1,5 @@
 """The history checkers report no false positives, even with indeterminate operations."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 
 from meshproof.analysis.history.check import check_history

@@ -1,7 +1,5 @@
 """Test the encapsulation checks on synthetic captures and crafted packets."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from dataclasses import replace
 from ipaddress import IPv4Address

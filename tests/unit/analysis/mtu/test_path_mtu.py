@@ -1,7 +1,5 @@
 """Test the checks of path MTU, bulk transfers and tunnel settings on synthetic facts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from ipaddress import IPv4Address
 

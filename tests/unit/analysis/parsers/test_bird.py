@@ -1,7 +1,5 @@
 """Test the birdcl parser on output of BIRD 1.6, 2 and 3, and on malformed input."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A naive Kubernetes and Cilium policy evaluator that works on raw specs, as an oracle for differential tests."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address, ip_network
 from typing import Any
 

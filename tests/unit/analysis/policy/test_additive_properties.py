@@ -1,7 +1,5 @@
 """Property tests of the Kubernetes and Cilium evaluators against the reference evaluator."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from ipaddress import IPv4Address
 from itertools import product

@@ -1,7 +1,5 @@
 """Flow evaluation under Kubernetes and Cilium, checked against test vectors."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from ipaddress import IPv4Address
 

@@ -1,7 +1,5 @@
 """Detection and explanation of dead Kubernetes and Cilium rules."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshproof.analysis.policy.dead_rules import find_dead_additive_rules

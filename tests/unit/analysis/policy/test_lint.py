@@ -1,7 +1,5 @@
 """The findings, messages, output formats and exit codes of `meshproof policy lint`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from io import StringIO

@@ -1,7 +1,5 @@
 """Port partitioning, and the ports that complete policy sets allow between regions."""
 
-from __future__ import annotations
-
 from itertools import pairwise, permutations
 
 import pytest

@@ -1,7 +1,5 @@
 """Building the input of policy evaluation from observed cluster state."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from ipaddress import IPv4Address

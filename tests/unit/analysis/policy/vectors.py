@@ -1,7 +1,5 @@
 """Load the test vectors in `vectors.yaml`. Vectors with `sure: false` are skipped because their sources disagree."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache

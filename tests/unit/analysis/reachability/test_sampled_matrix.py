@@ -1,7 +1,5 @@
 """Test the reachability checks on a sampled matrix."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Test that a sample of pod pairs covers all node pairs and balances the load."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import permutations
 

@@ -1,7 +1,5 @@
 """Test convergence verdicts for timely, late, flapping and incomplete samples."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Test the checks and observers for `cni.kind: native`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Synthetic outage records for the survival checks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from meshproof.model.facts.database import Database, DatabaseNode, Placement, Replica

@@ -1,7 +1,5 @@
 """The met, violated and inconclusive cases of the survival checks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

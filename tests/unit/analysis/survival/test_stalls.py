@@ -1,7 +1,5 @@
 """Measurement of stalls and idle periods."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshproof.analysis.survival.availability import longest_idle, longest_stall

@@ -1,7 +1,5 @@
 """Build conforming cloud facts from lab topologies, and run the checks that read them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import cache

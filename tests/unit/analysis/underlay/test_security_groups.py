@@ -1,7 +1,5 @@
 """Test flow sets and security group evaluation against a per-packet oracle."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address, IPv4Network
 
 import pytest

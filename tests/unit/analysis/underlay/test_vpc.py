@@ -1,7 +1,5 @@
 """Test that each VPC or security group misconfiguration violates exactly the expected requirements."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, fields, replace
 

@@ -1,7 +1,5 @@
 """Test the selection of backing endpoints for federated services."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshproof.lab.calico.federation import SELECTOR, federated_slices

@@ -1,7 +1,5 @@
 """Build the state of a sample Cilium agent: three clusters, one of them unreachable."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address, IPv4Network
 
 from meshproof.lab.cilium.state import (

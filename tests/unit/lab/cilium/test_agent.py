@@ -1,7 +1,5 @@
 """Test the simulated Cilium agent's endpoints, identities, kvstore export, Secret mounts and socket."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

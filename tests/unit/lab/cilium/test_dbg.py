@@ -1,7 +1,5 @@
 """Compare the lab's `cilium-dbg` with output captured from Cilium 1.19.4, and with samples of other states."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The Cluster Mesh kvstore on a real etcd: mTLS, RBAC and synchronization by remote agents."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

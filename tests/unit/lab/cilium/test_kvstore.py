@@ -1,7 +1,5 @@
 """Test Cluster Mesh kvstore encoding, the remote cache, identities and etcd configuration files."""
 
-from __future__ import annotations
-
 import json
 from ipaddress import IPv4Address
 from pathlib import PurePosixPath

@@ -1,7 +1,5 @@
 """Test how the simulated Cilium agent compiles policies, by version and settings."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address, IPv4Network
 
 import pytest

@@ -1,7 +1,5 @@
 """Test the lab's independent Cilium policy compiler against the checks' test vectors."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from ipaddress import IPv4Address, IPv4Network

@@ -1,7 +1,5 @@
 """Tests that the fault catalogue is consistent with the requirements and covers their checks."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

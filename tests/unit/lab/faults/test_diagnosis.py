@@ -4,8 +4,6 @@
 `@layer` is the layer that the judge reported.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The API client and the reflector, against a server that answers what each test wants."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

@@ -1,7 +1,5 @@
 """Keys, tokens and kubeconfigs of a cluster."""
 
-from __future__ import annotations
-
 import csv
 import json
 import stat

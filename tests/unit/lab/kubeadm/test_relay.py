@@ -1,7 +1,5 @@
 """Connections that are passed on."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

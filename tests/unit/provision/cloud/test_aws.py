@@ -1,7 +1,5 @@
 """Query VPC facts with boto3 against a moto server on loopback."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from urllib.request import Request, urlopen
 

@@ -1,7 +1,5 @@
 """Convert saved `aws ec2 describe-...` output to cloud facts and judge them."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from io import StringIO

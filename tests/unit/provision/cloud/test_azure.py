@@ -1,7 +1,5 @@
 """Query and judge VNet facts with a fake `az` that serves the lab's topology."""
 
-from __future__ import annotations
-
 import json
 import sys
 from dataclasses import replace

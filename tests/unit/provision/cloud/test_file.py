@@ -1,7 +1,5 @@
 """Parse, validate and judge a cloud facts file."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

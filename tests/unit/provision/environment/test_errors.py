@@ -1,8 +1,6 @@
 """Each error in an environment file is reported once, with its line, its value and the expected value."""
 # ruff: noqa: E501 - one case per line reads best as a table
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Conversion between environment files and plans; consistency of the samples, the schema and the reference page."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The attach provider: the fleet that it builds, and its errors for unusable clusters."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

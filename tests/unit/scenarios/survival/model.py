@@ -9,8 +9,6 @@ It replaces the adapter's sessions and status; the choice of hosts is the adapte
 - Leases return to the primary region after healing. Round trips between regions take 12 ms and 60 ms.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from contextlib import contextmanager, suppress
 from copy import deepcopy

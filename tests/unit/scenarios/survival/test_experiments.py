@@ -1,7 +1,5 @@
 """Selection and caching of outage experiments."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 import pytest

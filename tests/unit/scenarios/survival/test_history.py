@@ -1,7 +1,5 @@
 """The write-ahead history file and its recovery after a crash."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from threading import Thread
 

@@ -1,7 +1,5 @@
 """The real runner and checks on the model of CockroachDB: healthy, and with each planted fault."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial

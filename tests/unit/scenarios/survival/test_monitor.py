@@ -1,7 +1,5 @@
 """Log collection and parsing of the agent's `watch` stream."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The outage runner's timeline, preconditions and cleanup, against the model of CockroachDB."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from functools import cache

@@ -3,8 +3,6 @@
 The threads are real, but only one runs at a time. When it blocks, the clock jumps to the next one that is due.
 """
 
-from __future__ import annotations
-
 import heapq
 import threading
 from contextlib import contextmanager

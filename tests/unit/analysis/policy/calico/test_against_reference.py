@@ -1,7 +1,5 @@
 """Differential tests of the Calico evaluator against a naive reference that supports only the generated fields."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address, ip_network
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Detection and explanation of dead Calico rules."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv6Address

@@ -1,7 +1,5 @@
 """Flow evaluation under Calico."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from ipaddress import IPv4Address
 

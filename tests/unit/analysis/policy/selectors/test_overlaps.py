@@ -1,7 +1,5 @@
 """The selector overlap prefilter has no false negatives and excludes conflicting label values."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

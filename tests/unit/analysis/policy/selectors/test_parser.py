@@ -1,7 +1,5 @@
 """Parsing and matching of Calico selectors."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshproof.analysis.policy.selectors.syntax import Not, SelectorError, parse_selector

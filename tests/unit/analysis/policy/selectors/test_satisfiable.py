@@ -1,7 +1,5 @@
 """Selector satisfiability, checked against test vectors and brute-force search."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

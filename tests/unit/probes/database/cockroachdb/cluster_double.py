@@ -4,8 +4,6 @@
 tests/unit/scenarios/survival/model.py has that.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sqlite3

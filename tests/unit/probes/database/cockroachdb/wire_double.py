@@ -4,8 +4,6 @@ It implements what libpq needs: startup, certificate and password authentication
 and transaction status.
 """
 
-from __future__ import annotations
-
 import socket
 import socketserver
 import ssl

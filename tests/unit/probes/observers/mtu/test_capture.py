@@ -61,7 +61,7 @@ def apply_filter(program):
         try:
             sender.send(packet)
             return receiver.recv(2048)
-        except (BlockingIOError, PermissionError):
+        except BlockingIOError, PermissionError:
             return None
 
     with sender, receiver:

@@ -1,7 +1,5 @@
 """Test the selection of probe targets for the connectivity matrix."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 from meshproof.probes.observers.reachability.matrix import choose_targets
