@@ -40,7 +40,7 @@ def run(*command, stdin=b"", **options):
 
 
 def build_image(folder):
-    """Add Python, the wheel and its locked dependencies to the lab's root file system, in place of the Dockerfile's base."""
+    """Add Python, the wheel and its locked dependencies to the lab's root file system, as the Dockerfile does."""
     (wheel,) = WheelBuilder(str(ROOT)).build(directory=str(folder), versions=["standard"])
     target = ("--target", folder / "site", "--python", sys.executable)
     run(Path(sys.executable).with_name("uv"), "pip", "install", *target, "-c", "requirements.txt", wheel, umask=0o022)

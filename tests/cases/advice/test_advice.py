@@ -186,8 +186,8 @@ def test_a_node_that_does_not_forward_is_named(run):
     assert "net.ipv4.ip_forward" in cause["remedy"]
 
 
-def test_the_log_says_once_why_a_violation_explains_another(run, tmp_path):
-    run("headless-service-deleted")
+def test_the_log_says_once_why_a_violation_explains_another(fast_python, tmp_path):
+    replay_with_pytest(HERE / "headless-service-deleted", "", tmp_path / "reports")
 
     link = "diagnosis: NET-DNS-009 (cluster us-east-1) explains DB-FORM-004 (us-east-1/cockroachdb-0), because the"
     assert (tmp_path / "reports/latest/run.log").read_text().count(link) == 1

@@ -5,7 +5,7 @@ from dataclasses import is_dataclass, replace
 from datetime import timedelta
 from functools import cache, reduce
 from types import UnionType
-from typing import Literal, Union, get_args, get_origin, get_type_hints
+from typing import Literal, TypeAliasType, Union, get_args, get_origin, get_type_hints
 
 import yaml
 
@@ -36,7 +36,11 @@ def select(items, selectors):
 
 
 def first_type(kind):
-    return get_args(kind)[0] if get_origin(kind) in (Union, UnionType) else kind
+    if isinstance(get_origin(kind), TypeAliasType):
+        return first_type(kind.__value__[get_args(kind)])
+    if isinstance(kind, TypeAliasType):
+        return first_type(kind.__value__)
+    return first_type(get_args(kind)[0]) if get_origin(kind) in (Union, UnionType) else kind
 
 
 class Edit:

@@ -138,9 +138,9 @@ def test_rejects_damaged_folder(run, capsys, name, damage, message):
     [
         ({}, "node is not on the PATH"),
         ({"node": "echo v18.20.4"}, "install Node.js 26 or later"),
-        ({"node": "echo v22.0.0"}, "npm is not on the PATH"),
-        ({"node": "echo v22.0.0", "npm": "echo ENOTFOUND; exit 1"}, "npm exited with code 1: ENOTFOUND"),
-        ({"node": "echo v22.0.0", "npm": ""}, "Allure wrote no complete page"),
+        ({"node": "echo v26.0.0"}, "npm is not on the PATH"),
+        ({"node": "echo v26.0.0", "npm": "echo ENOTFOUND; exit 1"}, "npm exited with code 1: ENOTFOUND"),
+        ({"node": "echo v26.0.0", "npm": ""}, "Allure wrote no complete page"),
     ],
 )
 def test_explains_why_allure_was_not_built(run, tmp_path, monkeypatch, capsys, programs, message):
