@@ -104,8 +104,11 @@ def _is_exempt(plan: Plan, snapshot: PolicySnapshot, host: HostEndpoint, directi
         by_precedence = (f"{key}@the agents' DaemonSet", f"{key}@FelixConfiguration node.{host.node}", key)
         return next(filter(None, map(settings.get, by_precedence)), "")
 
-    failsafe_ports = re.findall(r"\d+", value(FAILSAFE_SETTINGS[direction]))
-    return value("bpfEnabled") == "true" or str(plan.tunnel_port) in failsafe_ports
+    if value("bpfEnabled") == "true":
+        return True
+    # A FelixConfiguration has a list of objects, and an environment variable has "udp:4789,tcp:22". The default is TCP.
+    entries = re.findall(r"\{.*?\}|[^,{}]+", value(FAILSAFE_SETTINGS[direction]))
+    return any({"udp", str(plan.tunnel_port)} <= set(re.findall(r"\w+", entry)) for entry in entries)
 
 
 def _tunnel_flows(plan: Plan, nodes: Sequence[Endpoint], host: HostEndpoint, direction: Direction) -> Iterator[Flow]:

@@ -47,6 +47,13 @@ variants:
     objects:
       FelixConfiguration default: {apiVersion: projectcalico.org/v3, spec: {failsafeInboundHostPorts: [{protocol: udp, port: 4789}]}}
     right: {tunnel: met}
+  vxlan-with-the-same-port-failsafe-for-tcp:
+    encapsulation: vxlan
+    objects:
+      FelixConfiguration default:
+        apiVersion: projectcalico.org/v3
+        spec: {failsafeInboundHostPorts: [{protocol: tcp, port: 4789}, {protocol: udp, port: 68}]}
+    right: {tunnel: violated}
   labels-stored-by-calico:
     objects:
       HostEndpoint node: {metadata: {labels: null, annotations: {projectcalico.org/metadata: '{"labels":{"guarded":"yes"}}'}}}
