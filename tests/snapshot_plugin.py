@@ -16,6 +16,7 @@ import pytest
 
 from meshproof.model.advice import Fix
 from meshproof.model.formatting import grouped
+from meshproof.model.suites import suite_modules
 from meshproof.model.verdict import Verdict
 from tests.paths import ROOT
 
@@ -105,12 +106,19 @@ def describe_difference(result, path):
     return "\n".join((*diff, "If this result is intended, run `make verdicts`."))
 
 
+@cache
+def import_checks():
+    """Create the verdicts that are constants of a module, which would otherwise count as results of the first test."""
+    list(suite_modules("test_*.py"))
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_pyfunc_call(pyfuncitem):
     path = ROOT / "tests/snapshots" / re.sub(r"^tests/|\.py::.*", "", pyfuncitem.nodeid, flags=re.DOTALL)
     path = path.with_suffix(".txt")
     if not path.exists() or hasattr(pyfuncitem.function, "hypothesis"):
         return (yield)
+    import_checks()
     updating = os.environ.get("UPDATE_VERDICTS")
     results = UPDATED[path] if updating else set()
     formats = {resolve_name(f"meshproof.analysis.{name}"): format_other for name in OTHER_RESULTS}

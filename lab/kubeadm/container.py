@@ -24,7 +24,7 @@ from meshproof.provision.steps import Step, StepRunner
 
 
 class LabContainer:
-    """The init process of a lab."""
+    """PID 1 of the namespaces that hold the local test clusters. It starts their processes and supervises them."""
 
     def __init__(self, config: ContainerConfig) -> None:
         self._supervisor = Supervisor(config)

@@ -85,7 +85,7 @@ class ClusterChange:
 
 @dataclass(frozen=True)
 class Observation:
-    """When facts were gathered, and what they depend on.
+    """The period in which the clusters were observed, and the kinds of change that could have affected the result.
 
     `direct` means that probes go straight to an address, so that a path depends only on its ends. A name, a Service,
     a route or a quorum can involve any region.

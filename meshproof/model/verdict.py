@@ -79,7 +79,7 @@ class Status(str, Enum):
 class Decision:
     """The status of a finding, and the rule that gave it as a clause that can follow "because".
 
-    `opt_in` marks a gap that only optional access would close. It is outside the default scope.
+    `opt_in` is true if something was not observed because that needs access which a run does not get by default.
     """
 
     status: Status

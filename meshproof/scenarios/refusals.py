@@ -42,7 +42,10 @@ class Prerequisites:
         return cls._of_database(catalogue, frozenset(DATABASE_CAN_REJOIN), SURVIVORS_ARE_CONNECTED)
 
     def for_mode(self, plan: Plan, mode: OutageMode) -> Self:
-        """Return a copy that also requires verified BGP peering, if this Calico outage removes transit routes."""
+        """Return the prerequisites for an outage of this mode.
+
+        On Calico, if the outage can remove routes that pass through the lost region, BGP peering must be verified too.
+        """
         if plan.cni is Cni.CALICO_BGP and mode in TRANSIT_MODES:
             return replace(self, required=self.required | {CLUSTERS_ARE_PEERED})
         return self

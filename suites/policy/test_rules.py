@@ -122,7 +122,7 @@ def _policies_of_operator(plan: Plan, policies: Policies, snapshot: PolicySnapsh
 
 
 def _namespaces_of_roles(plan: Plan, policies: Policies) -> set[str]:
-    """Return the namespaces in which a policy can select a declared role, with "" for global policies."""
+    """Return the namespaces of the database and of the workloads that the design names, and "" for global policies."""
     roles = intent_of(plan).roles
     pods = (*database_pods(plan, policies), *(pod for pod in policies.endpoints if any(map(pod.has_role, roles))))
     return {"", *(pod.namespace for pod in pods), *(name for role in roles for name in role.namespaces)}

@@ -195,7 +195,7 @@ class PatchPatroniConfig:
     settings: Mapping[str, Any]
 
     def apply(self, admin: LabAdmin) -> dict[str, Any]:
-        """Patch the settings and return their previous values."""
+        """Patch Patroni's dynamic configuration, and return the previous values of the changed keys."""
         before = self._request(admin, "GET", None)
         self._request(admin, "PATCH", dict(self.settings))
         wait_for(lambda: self._is_active(admin), RESTART_TIMEOUT, f"Patroni to report {self.settings}")

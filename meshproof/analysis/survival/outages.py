@@ -99,7 +99,7 @@ def outage_gaps(outage: Outage, *parts: str) -> list[Finding]:
 
 
 def _leaks(outage: Outage) -> list[Finding]:
-    """Return a gap for each sign that an outage's fault was incomplete, such as a reply from a stopped node.
+    """Return an inconclusive finding for each sign of an incomplete outage, such as a reply from a stopped node.
 
     An incomplete fault proves nothing about the database.
     """
