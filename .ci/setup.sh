@@ -38,7 +38,7 @@ new_enough() {
 find_python() {
     for python in .venv/bin/python ${PYTHON-} python3 python3.15; do
         if have "$python" && new_enough "$python"; then
-            echo "$python"
+            command -v "$python" # not the name: as root, an outdated .venv comes first on the PATH
             return
         fi
     done

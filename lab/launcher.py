@@ -209,7 +209,6 @@ def _write_credentials(folder: LabFolder, topology: LabTopology) -> None:
 
 
 def _write_environment(folder: LabFolder, topology: LabTopology) -> None:
-
     environment = Environment.from_plan(
         topology.plan,
         provider=LabSettings(

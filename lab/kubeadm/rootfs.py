@@ -183,7 +183,6 @@ def _install_conda(work: Path, step: StepContext) -> None:
 
 
 def _unpack(work: Path, step: StepContext, package: str) -> None:
-
     archive, unpacked = work / "downloads" / package, work / "conda" / package
     if unpacked.exists():
         return
@@ -196,7 +195,6 @@ def _unpack(work: Path, step: StepContext, package: str) -> None:
 
 
 def _download(archive: Path, step: StepContext) -> None:
-
     channel = Channel(os.environ.get("MESHPROOF_CONDA_CHANNEL") or "conda-forge")
     step.log(f"downloading {archive.name}")
     with requests.Session() as session, archive.open("wb") as file:

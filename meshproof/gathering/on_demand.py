@@ -80,7 +80,6 @@ def check_database(fleet: Fleet, *, verbose: bool) -> list[Diagnostic]:
 
 
 def _try_reads(clusters: Clusters, tunnels: Tunnels, *, verbose: bool) -> Iterator[Diagnostic]:
-
     tunnels.start()
     attempts, grants = CockroachDB(clusters.fleet, tunnels, member_cache(clusters)).try_reads()
     if failure := tunnels.failure():  # its errors would be attributed to the database

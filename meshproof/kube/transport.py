@@ -190,7 +190,6 @@ class Transport:
         return self._authenticate()[0] != rejected
 
     def _new_client(self, credential: Credential) -> ApiClient:
-
         settings = Configuration(retries=False, connection_pool_maxsize=IDLE_CONNECTIONS, proxy="", no_proxy="")
         with _LOADER_LOCK, TemporaryDirectory() as private:
             KubeConfigLoader(self._kubeconfig(credential), "only", temp_file_path=private).load_and_set(settings)

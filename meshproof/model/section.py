@@ -153,7 +153,6 @@ def _refuse(value: Any) -> Any:
 
 
 def _omit(schema: dict[str, Any]) -> dict[str, Any]:
-
     raise PydanticOmit
 
 

@@ -129,7 +129,6 @@ class _InFolder:
             raise InvalidValueError("is in an unknown home directory", advice) from None
 
     def __get_pydantic_core_schema__(self, source: Any, handler: Any) -> Any:
-
         return core_schema.with_info_before_validator_function(self._parse, handler(source))
 
 

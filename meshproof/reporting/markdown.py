@@ -28,7 +28,6 @@ def render_summary(run: FinishedRun) -> str:
 
 @cache
 def _environment() -> Environment:
-
     environment = Environment(
         loader=FileSystemLoader(Path(__file__).with_name("templates")),
         autoescape=False,  # noqa: S701 - the page is Markdown

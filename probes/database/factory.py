@@ -21,8 +21,6 @@ def open_database(
 
     The database pods of the `unlisted` regions are not listed, and keep their planned names.
     """
-    # Imported here, because psycopg is slow to load.
-
     adapter = CockroachDB if database_of(clusters.fleet.plan).engine == COCKROACHDB else PostgreSQL
     return adapter(clusters.fleet, dialer or Tunnels(clusters, probe_set), member_cache(clusters, unlisted))
 

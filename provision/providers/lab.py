@@ -212,7 +212,6 @@ _NO_TCP_MD5 = (("BGP passwords", "configured but not enforced: this kernel lacks
 
 
 def _stand_ins(lab: state.Lab, profile: Profile, topology: LabTopology) -> tuple[tuple[str, str], ...]:
-
     root = Path(KubeadmSettings.read(lab.folder).rootfs)
     containerd = rootfs.debian_version(root, "containerd")
     postgresql = rootfs.debian_version(root, f"postgresql-{standin.POSTGRESQL}")

@@ -211,7 +211,6 @@ def _lab_admin(name: str) -> Iterator[RunningLabAdmin]:
 
 
 def _topology(spec: str, name: str, options: dict[str, Any]) -> LabTopology:
-
     profile = DEFAULT_LAB_PROFILE if spec == LAB else spec.removeprefix(f"{LAB}:")
     if profile not in TOPOLOGIES:
         raise ProvisionError(
@@ -238,7 +237,6 @@ def _topology(spec: str, name: str, options: dict[str, Any]) -> LabTopology:
 
 
 def _pull(topology: LabTopology) -> None:
-
     with StatusLine(topology.name) as line:
         os.environ[IMAGES_VARIABLE] = str(addons.pull(topology, line))
 
@@ -265,7 +263,6 @@ def _start(topology: LabTopology, until: str | None) -> state.Lab:
 
 
 def _summary(instance: state.Lab) -> dict[str, str]:
-
     return {
         "name": instance.state.name,
         "state": instance.stage,

@@ -5,8 +5,6 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
-lazy from pydantic import BeforeValidator
-
 from meshproof.model.facts.availability import Problem, State
 from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.unreachable import UnreachableCluster
@@ -68,6 +66,7 @@ class ExcludedNode:
 
     @classmethod
     def __get_pydantic_core_schema__(cls, source: Any, handler: Any) -> Any:
+        from pydantic import BeforeValidator  # slow to load, and the package's `import *` would resolve a lazy import
 
         return BeforeValidator(_convert_former_flags).__get_pydantic_core_schema__(source, handler)
 

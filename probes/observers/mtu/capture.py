@@ -225,8 +225,6 @@ def dissect(data: bytes) -> CapturedPacket:
     Raises:
         ValueError: the data does not start with an IPv4 header.
     """
-    # Imported lazily: these layers take 0.5 s to load, and scapy.all three times as long.
-
     if len(data) < 20 or data[0] >> 4 != 4:
         raise ValueError("not an IPv4 packet")
     outer = IP(data)

@@ -78,7 +78,6 @@ class ControlClient:
         return Login(source, member.region, member.name, port, LoginKind.AUTHORIZED, self.access.user, accepted, detail)
 
     def _open_session(self, source: str, member: MemberPod) -> SqlSession:
-
         parameters = session.login_parameters(self.access) | {"dbname": login_database(self.plan)}
         if "password" not in parameters:  # nothing secret is sent, and other requirements judge the certificate
             del parameters["sslrootcert"]

@@ -36,6 +36,12 @@ def test_help_imports_no_command():
     assert not words & {"meshproof.cli.commands", "pydantic", "yaml", "pytest"}
 
 
+def test_the_lab_and_the_facts_load_no_slow_package():
+    script = "import sys, meshproof.lab.topology, meshproof.model.facts; print(*sys.modules)"
+    modules = set(subprocess.check_output([sys.executable, "-c", script], cwd=ROOT, text=True).split())
+    assert not modules & {"pydantic", "pytest", "kubernetes", "psycopg", "scapy"}
+
+
 @pytest.mark.parametrize(
     ("line", "word"), [("prov", "provision"), ("run --allow", "--allow-disruption"), ("lab sh", "shell")]
 )
