@@ -8,6 +8,7 @@ Exit code: 0 when no verdict flipped, 1 otherwise, 2 for a usage error, 130 when
 import argparse
 import gc
 import json
+import multiprocessing
 import pickle
 import signal
 import sys
@@ -134,7 +135,8 @@ def main() -> int:
         except (FaultError, ProvisionError) as error:
             print(f"the lab could not be recorded: {error}", file=sys.stderr)
             return 1
-        with ProcessPoolExecutor(options.jobs) as pool:
+        # Forked workers share the loaded recordings. Those of the default start method cannot import a `__main__.py`.
+        with ProcessPoolExecutor(options.jobs, multiprocessing.get_context("fork")) as pool:
             rows = list(pool.map(partial(_sweep, sample=options.sample), jobs))
     totals = {name: sum(row[name] for row in rows) for name in ("requests", "points", "compound")}
     totals["flips"] = sum(len(row["flips"]) for row in rows)

@@ -126,9 +126,8 @@ class SweepTransport:
     def _response(self, request: Request, send: Callable[[], Any]) -> Any:
         position, recorded = _position(), self.responses.get(request)
         if recorded and self.send != "all":
-            return recorded[
-                max(reversed(recorded), key=lambda other: list(map(eq, other, position, strict=False)))
-            ]  # the nearest
+            nearest = max(reversed(recorded), key=lambda other: list(map(eq, other, position, strict=False)))
+            return recorded[nearest]
         if self.send == "none":
             self.unrecorded.add(request)
             return request.failures["error"](None)
