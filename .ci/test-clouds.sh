@@ -4,7 +4,7 @@ set -eu
 cd "$(dirname "$0")/.."
 
 # The Azure CLI pins over a hundred packages, so it gets a virtual environment of its own.
-AZ=azure-cli==2.95.0
+AZ=azure-cli==2.91.0
 if [ ! -e ".tools/az/$AZ" ]; then
     echo "setup: installing $AZ (pip)" >&2
     .venv/bin/python -m venv --clear .tools/az

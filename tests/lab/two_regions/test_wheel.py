@@ -5,7 +5,6 @@ import os
 import shutil
 import subprocess
 import sys
-import venv
 from functools import partial
 from importlib.metadata import distribution, distributions
 from pathlib import Path
@@ -41,7 +40,8 @@ def folder():
     with TemporaryDirectory() as name:
         folder = Path(name)
         (wheel,) = WheelBuilder(str(ROOT)).build(directory=name, versions=["standard"])
-        venv.create(folder / "venv", symlinks=True)
+        # Without links: a version manager's are in the home directory, which other users cannot enter either.
+        subprocess.run([Path(sys.executable).resolve(), "-m", "venv", "--without-pip", folder / "venv"], check=True)
         pip = [sys.executable, "-m", "pip", "--python", folder / "venv"]
         subprocess.run([*pip, "install", "--quiet", "--no-index", "--no-deps", wheel], check=True)
         (site,) = folder.glob("venv/lib/*/site-packages")
