@@ -178,8 +178,10 @@ def test_observer_that_outlasts_an_interrupted_run_leaves_the_checksums_valid(ru
 
 
 def wait_until(browser, condition):
-    """The browser's connection has a timeout."""
-    browser.evaluate(f"new Promise(done => setInterval(() => {condition} && done(), 50))")
+    """Give up before the browser's connection does, so that a failure shows the page and its errors."""
+    poll = f"setInterval(() => {condition} && done(true), 50); setTimeout(done, 55000, false)"
+    is_met = browser.evaluate(f"new Promise(done => {{ {poll} }})")
+    assert is_met, f"{condition}\n{browser.errors}\n{browser.evaluate('document.body.innerText')}"
 
 
 def wait_for(browser, text):
