@@ -1,12 +1,9 @@
 """Detect the optional dependencies (extras in pyproject.toml) that a feature needs."""
 
 from importlib.util import find_spec
-from typing import TYPE_CHECKING
 
 from meshproof.provision.errors import ProvisionError
-
-if TYPE_CHECKING:
-    from meshproof.provision.environment.model import Environment
+lazy from meshproof.provision.environment.model import Environment
 
 _MODULES = {"aws": ("boto3",), "capture": ("scapy",), "lab": ("aiohttp", "grpclib", "pyroute2", "patroni")}
 

@@ -3,10 +3,8 @@
 import shlex
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from meshproof.provision.environment.sections.access import Ssh
+lazy from meshproof.provision.environment.sections.access import Ssh
 
 CONNECT_TIMEOUT_S = 10
 

@@ -19,7 +19,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from tenacity import wait_exponential
 
@@ -29,10 +29,7 @@ from meshproof.logs import describe_error, timed
 from meshproof.model.bugs import is_bug, report_bug
 from meshproof.polling import poll
 from meshproof.provision.errors import CompoundError, ProvisionError
-
-if TYPE_CHECKING:
-    from meshproof.provision.progress import Progress
-
+lazy from meshproof.provision.progress import Progress
 
 LOG_TAIL_LINES = 15
 

@@ -117,7 +117,10 @@ def _setns(fd: int, target: os.PathLike[str] | str) -> None:
 
 
 def _call(function: str, target: os.PathLike[str] | str, *arguments: object) -> None:
-    """Call a libc function by name, and raise OSError with `target` as its file name on failure."""
+    """Call a libc function by name, and raise OSError with `target` as its file name on failure.
+
+    Python has no `mount`, and the errors of `os.setns` and `os.unshare` would not name the namespace.
+    """
     if getattr(_libc, function)(*arguments) != 0:
         error = ctypes.get_errno()
         raise OSError(error, f"{function}: {os.strerror(error)}", os.fspath(target))

@@ -32,7 +32,7 @@ SCHEMA_FILE = Path(__file__).parents[2] / "docs/reference/compliance.schema.json
 Timestamp = Annotated[AwareDatetime, PlainSerializer(lambda time: datetime.isoformat(time, timespec="seconds"))]
 Counts = Annotated[dict[str, int], Field(description="Requirements per verdict, including zeros.")]
 
-Mark = Literal["failed", "undecided", "advisory", "neutral", "ok"]
+Mark = Literal["failed", "undecided", "advisory", "neutral", "ok"]  # not a `type`: get_args reads the order
 """How reports show a decision of the gate, worst first. The first two fail the gate, with exit codes 1 and 11."""
 
 ADVISORY = "advisory"

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from ipaddress import collapse_addresses
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import yaml
 
@@ -17,9 +17,7 @@ from meshproof.provision.cluster_spec import ClusterSpec, Distribution, Host
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.releases import release_of
 from meshproof.provision.steps import Step, StepContext, StepRunner
-
-if TYPE_CHECKING:
-    from meshproof.provision.progress import Progress
+lazy from meshproof.provision.progress import Progress
 
 _INSTALL_TIMEOUT_S = 900
 

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pydantic import TypeAdapter
 
@@ -13,9 +13,7 @@ from meshproof.provision.cloud.clients import SUPPORTED_CLOUDS, query_cloud
 from meshproof.provision.environment.errors import one_of
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.json_documents import json_documents
-
-if TYPE_CHECKING:
-    from meshproof.provision.environment.model import Environment
+lazy from meshproof.provision.environment.model import Environment
 
 
 def generate_cloud_file(environment: Environment, saved: Mapping[str, Path]) -> str:

@@ -9,18 +9,15 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from ipaddress import IPv4Address
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from meshproof.model.formatting import format_list
 from meshproof.provision.cloud.tags import ENVIRONMENT_TAG, EXPIRES_TAG, RUN_TAG
 from meshproof.provision.cluster_spec import FIRST_NODE, node_names
 from meshproof.provision.errors import CompoundError, ProvisionError
-
-if TYPE_CHECKING:
-    from meshproof.model.plan import Plan, RegionPlan
-    from meshproof.provision.cluster_spec import Host
-    from meshproof.provision.infrastructure.state import ProvisioningRun
-
+lazy from meshproof.model.plan import Plan, RegionPlan
+lazy from meshproof.provision.cluster_spec import Host
+lazy from meshproof.provision.infrastructure.state import ProvisioningRun
 
 SSH_USER = "ubuntu"
 

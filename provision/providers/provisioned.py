@@ -4,7 +4,6 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from meshproof.model.fleet import Capability, Fleet, VantageKind, VantagePoint
 from meshproof.provision.errors import CompoundError, ProvisionError
@@ -12,10 +11,8 @@ from meshproof.provision.pipeline import Pipeline
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.providers.attach import AttachProvider
 from meshproof.provision.steps import ProgressLog
-
-if TYPE_CHECKING:
-    from meshproof.provision.environment.model import Environment
-    from meshproof.provision.progress import Progress
+lazy from meshproof.provision.environment.model import Environment
+lazy from meshproof.provision.progress import Progress
 
 
 @dataclass(frozen=True)
