@@ -73,9 +73,9 @@ class LabAccess:
         return tuple(_pod(region, item) for item in items if item["spec"].get("nodeName"))
 
     def vantage_points(self) -> tuple[VantagePoint, ...]:
-        """Return a vantage point for every node and router, and for two internet addresses.
+        """Return the hosts from which probes can be sent: every node and router, and two internet addresses.
 
-        The internet addresses share a namespace, so a client must bind its source address.
+        The internet addresses share a network namespace, so a client must bind its source address.
         """
         path = ("env", f"PATH={environment()['PATH']}")
         outside = tuple(self.command(INTERNET, path))

@@ -195,7 +195,10 @@ def _listen() -> socket.socket:
 
 
 def _write_credentials(folder: LabFolder, topology: LabTopology) -> None:
-    """Create the clusters' CAs and tokens, and the Secrets of the stand-ins. Add-ons create their own."""
+    """Create the clusters' CAs and tokens, and the Secrets of the stand-ins.
+
+    A real CNI or database gets its Secrets when it is installed as an add-on.
+    """
     pki = {region.name: create_cluster_pki(folder.pki, region.name) for region in topology.regions}
     credentials = {}
     if topology.simulated_cni and topology.cni is Cni.CALICO_BGP:
@@ -261,7 +264,9 @@ def _container_environment() -> dict[str, str]:
 
 
 def database_engine(profile: str) -> str:
-    """Return COCKROACHDB if the user's image directory has it, else POSTGRESQL, as always for the operator lab.
+    """Return the lab's database engine: COCKROACHDB if the user's image directory has it, else POSTGRESQL.
+
+    The profile `KUBEADM_OPERATOR` always uses POSTGRESQL.
 
     Raises:
         ProvisionError: the directory has only some of CockroachDB's chart and images.
@@ -273,7 +278,10 @@ def database_engine(profile: str) -> str:
 
 
 def select_cni(topology: LabTopology) -> LabTopology:
-    """Return the topology with the real CNI if the user's image directory has it. Raises as `database_engine`."""
+    """Return the topology, switched to the real CNI if the user's image directory has that CNI's chart and images.
+
+    Raises ProvisionError if the directory has only some of them.
+    """
     if not topology.simulated_cni:
         return topology
 

@@ -132,7 +132,7 @@ class LabOutages:
         return OutageSteps((*rollbacks, self._rollback("", cancel, "dead-man timer: cancelled")), inject)
 
     def _power(self, regions: Sequence[LabRegion]) -> OutageSteps:
-        """Return the steps that power off the regions' nodes, links first, so that peers receive no FIN or RST."""
+        """Return the steps that power off the regions' nodes. Links go down first, so peers get no FIN or RST."""
         machines = [node for region in regions for node in region.nodes]
 
         def inject() -> tuple[PodTermination, ...]:
@@ -191,9 +191,9 @@ class LabOutages:
         )
 
     def _control_plane(self, regions: Sequence[LabRegion]) -> OutageSteps:
-        """Return the steps that make the regions' API servers reject nodes, pods and the simulated CNI.
+        """Return the steps that block the regions' API servers for nodes, pods and the simulated CNI.
 
-        The verifier's socket on the host stays reachable, so that it can observe the outage.
+        Their connections are reset. meshproof can still reach the API servers from the host, to observe the outage.
         """
         nodes = [region.nodes[0] for region in regions]
         reject = f"ip saddr != {ADMIN_ADDRESS} tcp dport {API_SERVER_PORT} counter reject with tcp reset"
@@ -234,7 +234,7 @@ class LabOutages:
         self._run(region.router, _counter_check(directions[0]))
 
     def _pod_netns_prefix(self, region: LabRegion) -> str:
-        """Return the netns name prefix of the region's database and DCS pods."""
+        """Return the prefix of the network namespace names of the region's database and etcd pods."""
         return f"{region.name}.{self._plan.namespace(region.name)}."
 
     def _rollback(self, namespace: str, script: str, description: str, region: str = "") -> LabRollback:
@@ -296,7 +296,7 @@ def _counter_check(chain: str) -> str:
 
 
 def _port_loop(region: LabRegion) -> str:
-    """Return the head of a shell loop over the nodes' bridge ports."""
+    """Return "for port in ...; do": the start of a shell loop over the router's bridge ports to the region's nodes."""
     return f"for port in {' '.join(node.alias for node in region.nodes)}; do"
 
 

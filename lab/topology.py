@@ -362,8 +362,9 @@ class LabTopology:
     def budgets(self) -> Budgets:
         """The plan's time and throughput budgets for a healthy lab, scaled for this host's speed.
 
-        Each wake-up on a path may wait for a core, so the tails of the RTT grow with `slowdown` too. The limits of
-        `stall`, `dns_answer` and `clock_offset` are far above such waits, and peers share the host's speed.
+        Each process on a packet's path may wait for a core, so the tails of the RTT grow with `slowdown` too. The
+        limits of `stall`, `dns_answer` and `clock_offset` are far above such waits, and are not scaled. Nor is
+        `peer_throughput_ratio`, because the node pairs that it compares share the host's speed.
         """
         rejoin = 3 * _REJOIN if self.real_cni else _REJOIN  # real agents take minutes after a reboot
         rtt = Budgets.rtt if self.wide_area else _RTT

@@ -74,7 +74,10 @@ class ignore_errors(AbstractContextManager[object]):  # noqa: N801
 
 
 def log_unparsed(program: str, output: str | bytes, error: object) -> None:
-    """Log a warning with a program's output that could not be parsed. Pass all of it: redaction precedes truncation."""
+    """Log a warning with a program's output that could not be parsed.
+
+    Pass the whole output: the log masks credentials before it truncates, and could miss one that was cut off.
+    """
     text = output if isinstance(output, str) else output.decode("utf-8", "replace")
     log.warning("cannot parse the output of %s: %s", program, error, extra={"unparsed": (program, text)})
 

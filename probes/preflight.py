@@ -164,7 +164,11 @@ def permission_remedy(fleet: Fleet, region: str, file: str) -> str:
 
 
 def check_namespaces(clusters: Clusters, cluster: Cluster) -> None:
-    """Raise ProbeError if the run's pods lack a namespace or account, or if a Service or the like would select them."""
+    """Raise ProbeError if the run's pods cannot be created safely in a cluster.
+
+    That is so if a namespace or ServiceAccount that they need is missing, or if an existing Service, controller or
+    PodDisruptionBudget would select them.
+    """
     fleet, policy = clusters.fleet, clusters.fleet.plan.policy
     if Capability.PROBE_PODS not in fleet.effective_capabilities:
         return

@@ -41,7 +41,7 @@ class Host:
 
 
 class Distribution(str, Enum):
-    """The Kubernetes distribution. Neither installs a CNI, which is an add-on."""
+    """The Kubernetes distribution to install: kubeadm or k3s. Neither installs a CNI, which is an add-on."""
 
     KUBEADM = "kubeadm"
     """containerd and kubeadm. The first host is the control plane, the others are workers."""

@@ -6,7 +6,7 @@ from typing import Any
 
 
 def json_documents(text: str) -> Iterator[Any]:
-    """Yield each document. Raises `ValueError` on invalid JSON."""
+    """Yield each of the concatenated JSON documents in `text`. Raises `ValueError` on invalid JSON."""
     decoder, offset = json.JSONDecoder(), 0
     while rest := len(text[offset:].lstrip()):
         document, offset = decoder.raw_decode(text, len(text) - rest)

@@ -168,7 +168,10 @@ class Pipeline:
         return expired
 
     def attached(self) -> Environment:
-        """Return the environment to attach to once it is provisioned. `state.read_nodes` replaces its `ssh` section."""
+        """Return a copy of the environment with provider attach, and the kubeconfigs of the provisioned clusters.
+
+        The copy has no `ssh` section; `state.read_nodes` gives the SSH commands for the nodes instead.
+        """
         environment, settings = with_database_access(self.environment, self.state.path), self.settings
         if isinstance(settings, AwsSettings | AzureSettings):
             account = CloudOutageSettings(getattr(settings, "account", None), getattr(settings, "subscription", None))

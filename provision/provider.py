@@ -32,7 +32,10 @@ PROVIDERS = {
 
 
 class Provider(Protocol):
-    """Brings one kind of environment up and down. Only `down` may depend on the instance that ran `up`."""
+    """Brings one kind of environment up and down.
+
+    Only `down` may rely on state that `up` left in this object; the other methods must work on a new instance.
+    """
 
     name: str
 

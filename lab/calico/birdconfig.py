@@ -24,7 +24,10 @@ _TIMERS = "connect delay time 2; connect retry time 5; error wait time 5,30; gra
 
 @dataclass(frozen=True)
 class SessionConfig:
-    """A configured BGP session. `prefix` is "Node", "Global" or "Mesh"; `password` is the TCP MD5 key (RFC 2385)."""
+    """A configured BGP session. `password` is the TCP MD5 key (RFC 2385).
+
+    `prefix` starts the name of the session's BIRD protocol, and is "Node", "Global" or "Mesh".
+    """
 
     prefix: str
     address: IPv4Address
@@ -36,7 +39,7 @@ class SessionConfig:
 
     @property
     def name(self) -> str:
-        """The name that confd gives the protocol."""
+        """The name of the session's BIRD protocol, as Calico's confd forms it: "Node_10_0_0_1"."""
         return f"{self.prefix}_{str(self.address).replace('.', '_')}"
 
 

@@ -24,7 +24,10 @@ _PASSWORD_BYTES = 18
 
 
 def create(topology: LabTopology, pki: Mapping[str, ClusterPki]) -> dict[str, list[KubeObject]]:
-    """Return by region the BGP password and token Secrets, and any Secrets and RemoteClusterConfigurations of peers."""
+    """Return each region's Secrets with the BGP password and the ServiceAccount token, by region name.
+
+    With federation, a region also gets a kubeconfig Secret and a RemoteClusterConfiguration for each of its neighbours.
+    """
     password = secret(NAMESPACE, BGP_SECRET, {BGP_PASSWORD_KEY: secrets.token_urlsafe(_PASSWORD_BYTES).encode()})
     objects = {name: [password, _account_token(cluster)] for name, cluster in pki.items()}
     if topology.policy_peers is PolicyPeers.FEDERATION:

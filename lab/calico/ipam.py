@@ -110,7 +110,7 @@ class _CachedBlock:
         self.rebase(self.stored)
 
     def rebase(self, stored: KubeObject) -> None:
-        """Reapply the pending edits, which are idempotent, to a newer version of the object."""
+        """Replace the cached IPAMBlock with the newer `stored`, and reapply the pending edits, which are idempotent."""
         self.stored = stored
         self.spec = deepcopy(stored["spec"])
         for edit in self.edits:

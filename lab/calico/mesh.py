@@ -145,7 +145,7 @@ class _NodeReconciler:
             self._changed.set()
 
     def reset(self) -> None:
-        """Apply the desired state from scratch."""
+        """Forget what was applied to the node, so that `run` applies the whole desired state again."""
         self._dataplane, self._applied = felix.Dataplane(self.netns), None
         self._changed.set()
 

@@ -124,7 +124,7 @@ class BgpPeer:
 
 @dataclass(frozen=True)
 class FelixConfiguration:
-    """The Felix settings for inter-node traffic. The MTU also applies to new pods."""
+    """The Felix settings for inter-node traffic. `ipip_mtu` is the MTU of the IP-in-IP tunnel and of new pods."""
 
     external_nodes: tuple[IPv4Network, ...] = ()
     ipip_mtu: int = IPIP_MTU

@@ -156,7 +156,10 @@ def _pool(name: str, cidr: IPv4Network, **fields: Any) -> KubeObject:
 
 
 def _remote_pools(remote: LabRegion) -> tuple[KubeObject, KubeObject]:
-    """Build disabled pools for a remote cluster's CIDRs, which exempts them from SNAT without allocating from them."""
+    """Build disabled IPPools for a remote cluster's pod and service CIDRs.
+
+    Calico then exempts traffic to these CIDRs from SNAT, but allocates no IPs from them.
+    """
     letter = _cluster_letter(remote)
     return (
         _pool(f"fed-ipv4-cluster{letter}", remote.plan.pod_cidr, natOutgoing=False, disabled=True),

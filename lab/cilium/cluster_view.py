@@ -30,7 +30,7 @@ def build_ipcache(
 ) -> tuple[IpcacheRecord, ...]:
     """Return every known address with its security identity and tunnel endpoint, sorted by prefix.
 
-    `tunnels` is the kernel's tunnel map. As in Cilium 1.18 and later, its pod CIDRs are entries too.
+    `tunnels` is the kernel's tunnel map. As in Cilium 1.18 and later, each pod CIDR in that map also gets a record.
     """
     tunnel_map = {entry.prefix: entry.endpoint for entry in tunnels}
     lengths = sorted({prefix.prefixlen for prefix in tunnel_map}, reverse=True)

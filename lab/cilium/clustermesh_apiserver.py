@@ -92,8 +92,8 @@ def remote_prefixes(cluster: str) -> tuple[str, ...]:
 async def adopt_lease(client: EtcdClient) -> tuple[int, Mapping[str, bytes | None]]:
     """Return an etcd lease to write with, and the values under cilium/ by key. Raises EtcdError.
 
-    The live lease with the most keys is reused. Keys on any other lease would expire with it, so they map to None,
-    which makes the caller rewrite them.
+    The live lease with the most keys is reused. A key that is not on the returned lease could expire, so its value is
+    given as None, which makes the caller rewrite it.
     """
     rows = (await client.get_prefix("cilium/")).items
     for lease, _ in Counter(row.lease for row in rows if row.lease).most_common():
@@ -129,7 +129,10 @@ def exported_state(cluster: str, config: keys.StoredConfig, watch: CiliumWatch) 
 
 
 class KvstoreSyncer:
-    """Exports a cluster's state to the etcd of one clustermesh-apiserver pod. `replica` 0 is the newest pod."""
+    """Exports a cluster's state to the etcd of one clustermesh-apiserver pod.
+
+    `replica` selects the pod by age: 0 is the newest.
+    """
 
     def __init__(self, region: str, watch: CiliumWatch, replica: int = 0) -> None:
         self._replica = replica
@@ -161,7 +164,7 @@ class KvstoreSyncer:
                 await backoff.wait()
 
     async def _sync(self, client: EtcdClient, pod: KubeObject) -> None:
-        """Populate and update the kvstore until its pod is replaced or the connection is lost."""
+        """Write the cluster's state to etcd and keep it current, until `pod` is replaced or the connection is lost."""
         settings = (self._watch.config_maps.get(CONFIG_MAP, NAMESPACE) or {}).get("data") or {}
         cluster = settings.get("cluster-name", "default")
         capacity = int(settings.get("max-connected-clusters", 255))

@@ -97,7 +97,10 @@ def device_name(pod: KubeObject) -> str:
 def create_veth(
     node_netns: str, pod_netns: str, device: str, mtu: int, address: IPv4Address, router: IPv4Address
 ) -> None:
-    """Create the veth pair, the pod's routes through the router IP, and its endpoint entry. Raises KernelError."""
+    """Create a pod's veth pair, its routes through the gateway `router`, and the node's route to the pod.
+
+    Raises KernelError.
+    """
     with kernel.netlink(node_netns) as node:
         node.add_veth(device, POD_DEVICE, pod_netns, mtu)
         node.set_up(device)

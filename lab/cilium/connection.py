@@ -48,7 +48,7 @@ class PermissionDeniedError(EtcdError):
 
 
 class EtcdRequestError(EtcdError):
-    """Any other error response, or a cluster configuration that the agent rejects."""
+    """etcd returned an error that has no more specific class, or the Cilium agent rejects a cluster's configuration."""
 
 
 class CompactedError(EtcdRequestError):

@@ -182,9 +182,9 @@ def _add_tunnel(net: kernel.Netlink, local: DatapathConfig, entry: TunnelEntry) 
 def packet_filter(local: DatapathConfig) -> str:
     """Render a node's nftables table: Cilium's two SNAT rules, and a rule that replaces BPF source IP verification.
 
-    Pod traffic that leaves the mesh is translated to the node IP. Node traffic that enters a tunnel is translated to
-    the router IP, so that replies return through the tunnel. Both rules precede kube-proxy's masquerade rule, which
-    would use the node IP for the latter.
+    Pod traffic that leaves the mesh gets the node IP as its source. Node traffic that enters a tunnel gets the node's
+    CiliumInternalIP, so that replies return through the tunnel. Both rules precede kube-proxy's masquerade rule, which
+    would give tunneled traffic the node IP.
     """
     pools = ", ".join(map(str, local.pools))
     return f"""\

@@ -41,9 +41,9 @@ class ClusterInfo:
         return cls(settings.get("cluster-name", "default"), int(settings.get("cluster-id", 0)), bits)
 
     def identity(self, labels: Labels, attempt: int) -> int:
-        """Return a candidate numeric identity after `attempt` collisions.
+        """Return a numeric security identity to try for `labels`, after `attempt` earlier candidates were taken.
 
-        It is a hash of the labels, so identities are the same in every run.
+        The number is derived from a hash of the labels, so identities are the same in every run.
         """
         digest = hashlib.sha256(";".join(labels).encode()).digest()
         first = 256 if self.cluster_id == 0 else 1

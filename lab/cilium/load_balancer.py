@@ -39,7 +39,10 @@ class RemoteEndpoint:
 
 
 class RemoteEndpointMap:
-    """The backends of global services in other clusters that each node knows, by the node's network namespace."""
+    """For each node, the remote-cluster backends of global services that its Cilium agent knows.
+
+    A node is identified by the name of its network namespace.
+    """
 
     def __init__(self) -> None:
         self._by_node: dict[str, frozenset[RemoteEndpoint]] = {}

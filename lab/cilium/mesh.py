@@ -74,7 +74,7 @@ class CiliumMesh:
             balancer.node_booted(node)
 
     async def run(self) -> None:
-        """Run agents and operators until cancelled."""
+        """Run the simulated Cilium agents, operators and service load balancers of all clusters until cancelled."""
         balancers = (balancer.run() for balancer in self._balancers)
         await run_all(self._run_agents(), *map(run_operator, self._operators), *balancers)
 

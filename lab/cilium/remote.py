@@ -218,7 +218,7 @@ class ClusterIds:
         self._reserved: dict[int, str] = {}
 
     def accept(self, name: str, config: StoredConfig) -> None:
-        """Reserve a cluster's ID. Raises EtcdRequestError if it is unset or belongs to another cluster."""
+        """Reserve the ID of cluster `name`. Raises EtcdRequestError if the ID is unset or another cluster has it."""
         cluster_id = config.cluster_id
         if not cluster_id:
             raise EtcdRequestError(f"cluster {name} has no cluster id")

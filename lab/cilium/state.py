@@ -99,7 +99,7 @@ class Backend:
 
 @dataclass(frozen=True)
 class ServiceEntry:
-    """One port of a service."""
+    """One port of a Service, with its backends, as the Cilium agent lists it."""
 
     namespace: str
     name: str

@@ -21,7 +21,10 @@ def node_port_service(region: LabRegion) -> KubeObject:
 
 
 def corefile(topology: LabTopology, region: LabRegion) -> str:
-    """Return the region's Corefile, which forwards each other region's cluster domain or database zone to its DNS."""
+    """Return the region's Corefile, which forwards queries for other regions' names to those regions' DNS servers.
+
+    The forwarded zone is the other region's cluster domain or its database zone.
+    """
     plan = database_of(topology.plan)
     forwards = "".join(
         f"""\

@@ -67,7 +67,7 @@ def secret(
 
 
 def service(namespace: str, name: str, labels: Mapping[str, str], **spec: Any) -> KubeObject:
-    """Return a Service. Unless `spec` says otherwise, it has the type ClusterIP and selects its own labels."""
+    """Return a Service with `labels`. Unless `spec` overrides them, its type is ClusterIP and its selector `labels`."""
     defaults = {"selector": dict(labels), "type": "ClusterIP"}
     return kube_object("v1", "Service", name, namespace, labels, spec=defaults | spec)
 
@@ -135,7 +135,10 @@ def deployment(workload: WorkloadSpec) -> KubeObject:
 
 
 def stateful_set(workload: WorkloadSpec, nodes: Sequence[LabNode], claims: Sequence[KubeObject]) -> list[KubeObject]:
-    """Return a StatefulSet with one replica per node, and a volume on `nodes[N]` for each claim of pod N."""
+    """Return a StatefulSet with one replica per node, followed by its PersistentVolumes.
+
+    Pod number N gets one volume on `nodes[N]` for each of the claim templates `claims`.
+    """
     volumes = (
         local_volume(name, node, claim, claimRef={"namespace": workload.namespace, "name": name})
         for claim in claims

@@ -16,7 +16,7 @@ from meshproof.provision.connection import connected
 def verifier_roles(plan: Plan, region: str) -> list[KubeObject]:
     """Return the namespaces and RBAC objects that give meshproof's ServiceAccount every capability in a lab region.
 
-    A lab always allows disruption, so it has only one account.
+    A lab always allows disruption, so it has no separate disruptor account.
     """
     fleet = _fleet(plan)
     granted = rbac_objects(fleet, roles(fleet, region), Account(fleet.probe_namespace, VERIFIER_ACCOUNT))
@@ -39,7 +39,10 @@ def grant_added_suites(plan: Plan, admin_kubeconfig: Path) -> None:
 
 
 def grant_verifier_roles(plan: Plan, admin_kubeconfig: Path) -> None:
-    """Apply `verifier_roles` to a running lab, in place of those of `meshproof rbac`. Raises ProvisionError."""
+    """Apply the RBAC objects of `verifier_roles` to every cluster of a running lab. Raises ProvisionError.
+
+    They take the place of the roles that `meshproof rbac` creates.
+    """
     for region in plan.regions:
         with connected(ClusterHandle(region.name, str(admin_kubeconfig), region.name)) as cluster:
             apply(cluster, Fleet.probe_namespace, verifier_roles(plan, region.name))

@@ -33,9 +33,10 @@ _CLIENT_USAGES = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 
 
 def create(folder: Path, topology: LabTopology) -> dict[str, list[KubeObject]]:
-    """Issue database and etcd certificates under `folder`; return their Secrets by region, or {} for CockroachDB.
+    """Issue the stand-in database's and etcd's certificates under `folder`, and return their Secrets by region.
 
-    `folder` is the lab's PKI directory; the files have mode 0600. The add-on stage issues those of CockroachDB.
+    `folder` is the lab's PKI directory; the files have mode 0600. A lab with the real CockroachDB gets {}, because its
+    certificates are issued when the add-ons are installed.
     """
     if topology.real_database:  # the add-on stage issues them, under the same names
         (folder / _FOLDER).symlink_to(folder / CERTS / DATABASE_CA.parent)
@@ -98,6 +99,6 @@ def _private_directory(path: Path) -> Path:
 
 
 def _secret(namespace: str, name: str, ca: CertificateAuthority, entry: str, pair: KeyPair) -> KubeObject:
-    """Return a Secret with ca.crt, ENTRY.crt and ENTRY.key."""
+    """Return a Secret with the CA's certificate as ca.crt, and `pair` as `{entry}.crt` and `{entry}.key`."""
     files = {"ca.crt": ca.certificate_file, f"{entry}.crt": pair.certificate, f"{entry}.key": pair.key}
     return secret(namespace, name, {file: files[file].read_bytes() for file in files}, labels={"app": "cockroachdb"})

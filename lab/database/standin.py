@@ -45,10 +45,10 @@ _REPLICATION, _REWIND = "replicator", "rewind"
 
 
 def entry_point() -> tuple[str, ...]:
-    """Return the command that starts Patroni in a database pod; $CERTIFICATES is the node Secret's mount path.
+    """Return the command that starts Patroni in a database pod. It reads the node certificate from $CERTIFICATES.
 
-    Keys are copied because PostgreSQL requires an owner and mode that Secret volumes do not always have. Patroni is
-    exec'd so that it receives SIGTERM and releases the leader key.
+    The private keys are copied because PostgreSQL requires an owner and mode that Secret volumes do not always have.
+    Patroni is exec'd so that it receives SIGTERM and releases its leader lock in etcd.
     """
     wait_for_etcd = shlex.quote(Path(__file__).with_name("wait_for_etcd.py").read_text())
     script = f"""\
@@ -71,7 +71,7 @@ exec setpriv --reuid={UID} --regid={UID} --clear-groups python3 -m patroni "$fil
 def configuration(plan: DatabasePlan, region: str, ordinal: int, dcs_endpoint: str) -> dict[str, Any]:
     """Return Patroni's configuration for one pod of a region.
 
-    `dcs_endpoint` is host:port of the region's etcd member, the only one that it uses.
+    `dcs_endpoint` is host:port of the region's etcd member. Patroni contacts no other etcd member.
     """
     host = f"{plan.service}-{ordinal}.{plan.service}.{plan.zone(region)}"
     # Patroni knows no regions. With one candidate in each, the synchronous standby is never in the primary's.

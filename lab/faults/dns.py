@@ -98,7 +98,10 @@ class Recreate:
 
 @dataclass(frozen=True)
 class DropAtServer:
-    """Drop matching packets on the node of a region's first DNS pod. `{pod}` in `match` stands for its IP."""
+    """A fault step that drops packets on the node of a region's first DNS pod.
+
+    `match` is the nftables match for the packets. `{pod}` in it stands for the DNS pod's IP.
+    """
 
     region: LabRegion
     match: str
@@ -185,7 +188,10 @@ else:
 
 
 def _query_returns(source: LabRegion, name: str, predicate: Callable[[str], bool], *, tcp: bool = False) -> Confirm:
-    """Return a condition that `predicate` accepts an A query's result in `source`: "RCODE ANCOUNT" or "no response"."""
+    """Return a condition that `predicate` accepts the result of an A query for `name` from a pod in region `source`.
+
+    `predicate` is given "RCODE ANCOUNT" (the response code and the number of answers) or "no response".
+    """
     argv = python(_QUERY_SCRIPT, str(source.plan.dns_address), name, "tcp" if tcp else "udp")
     return lambda admin: predicate(admin.run(f"{source.name}/cockroachdb-0", argv).out.strip())
 

@@ -77,9 +77,10 @@ def generate(lab: LabTopology, seed: int) -> Fault:
 
 @dataclass(frozen=True)
 class _Choice:
-    """The random parameters of a generated fault, on traffic between `database` pods or else to `PROBE_PORTS`.
+    """The random parameters of a generated network fault.
 
-    The environment file declares the database traffic under `policy` and, with `in_flows`, also under `flows`.
+    If `database` is set, the fault affects traffic between database pods, and otherwise traffic to `PROBE_PORTS`. The
+    environment file declares the database traffic under `policy` and, with `in_flows`, also under `flows`.
     """
 
     lab: LabTopology
@@ -191,7 +192,10 @@ class _Choice:
         return " ".join((*matches, statements[self.action]))
 
     def _confirm(self, admin: LabAdmin) -> bool:
-        """Return whether the fault is in effect: the target pod reaches itself; the source fails twice or more."""
+        """Return whether the fault is in effect: at least two probes from the source pod to the target pod fail.
+
+        As a positive control, all probes from the target pod to itself must succeed.
+        """
         client, server = self._pod(self.source), self._pod(self.target)
         address = admin.run(server, ["hostname", "-I"]).out.split()[0]
         count = python(_COUNT_FAILURES, self.protocol, address, str(self._port))

@@ -38,7 +38,7 @@ NODES = "NET-ADDR-013"
 
 @dataclass(frozen=True)
 class Workload:
-    """A workload to break, with the requirement that reports it."""
+    """A Kubernetes workload to break, with the id of the requirement that must then be violated."""
 
     resource: str
     namespace: str
@@ -154,7 +154,7 @@ BREAKAGES = (
 
 @dataclass(frozen=True)
 class BreakWorkload:
-    """A fault step that breaks a workload's spec and replaces its pods; of a DaemonSet, only the pod on `node`."""
+    """A fault step that breaks a workload's spec and replaces its pods, or for a DaemonSet only its pod on `node`."""
 
     node: LabNode
     workload: Workload
@@ -182,7 +182,10 @@ class BreakWorkload:
         self._replace(admin, saved)
 
     def has_effect(self, admin: LabAdmin) -> bool:
-        """Return whether the old pods are gone and an unready pod shows `breakage.shown_by`; for "", no pod is left."""
+        """Return whether the breakage is in effect: the old pods are gone, and an unready pod's status has `shown_by`.
+
+        If `breakage.shown_by` is "", return whether the workload has no pod left.
+        """
         pods = (admin.get(self.region, self._pods(admin)) or {})["items"]
         if not self.breakage.shown_by:
             return not pods
@@ -258,7 +261,7 @@ def unready_by_network(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _of_nodes(region: LabRegion) -> Iterator[Fault]:
-    """Yield the faults of a region, its API server, the database's node, and the probe pod on that node."""
+    """Yield faults that power off a region, block its API server, or break its last node's kubelet or CNI plugin."""
     worker = region.nodes[-1]
     yield _fault("region-off", NODES, (PowerOff(region),), (region.name, "lost"), has_failed_over(region.name))
     for name, refuse in (("api-server-silent", False), ("api-server-refuses", True)):

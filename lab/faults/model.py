@@ -79,7 +79,7 @@ class LabAdmin(Protocol):
 
 
 class Step(Protocol):
-    """One reversible change to a lab. Its attribute `node`, `location` or `region`, if any, says where."""
+    """One reversible change to a lab. An optional attribute `node`, `location` or `region` says where it is made."""
 
     def apply(self, admin: LabAdmin) -> Any:
         """Make the change and return the state that `heal` needs. Raises `FaultError` if the change is rejected."""
@@ -249,7 +249,10 @@ class Fault:
 
     @property
     def harm(self) -> tuple[str, ...]:
-        """The ids of the requirements that show the fault's harm (`HARM_SHOWN_BY`) and must fail the default gate."""
+        """The ids of the requirements that must fail the default gate to show that the fault does harm.
+
+        `HARM_SHOWN_BY` lists them for the faults whose own `requirement` may give only an advisory.
+        """
         return tuple(harm for harm, names in HARM_SHOWN_BY.items() if self.name in names.split())
 
     @property
@@ -274,7 +277,11 @@ class Fault:
         return frozenset() if "" in nodes else nodes
 
     def is_placed(self, violations: Sequence[Finding]) -> bool:
-        """Return whether the violations locate the fault: by `place` as sole subject or, if unset, by its region."""
+        """Return whether the violations report the fault in the right place.
+
+        If `place` is set, they must all have the same subject, which matches it. Otherwise they must mention one of the
+        fault's `regions`, if it has any.
+        """
         if self.place:
             subjects = {finding.subject for finding in violations}
             return len(subjects) == 1 and fnmatchcase(subjects.pop(), self.place)

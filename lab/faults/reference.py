@@ -113,9 +113,10 @@ class LabHealth:
 
 
 class Reference:
-    """An independent measurement of a lab's health. Create it while the lab is healthy, so that it finds its pods.
+    """Measures a lab's health independently of meshproof's checks.
 
-    It then needs no API server to enter those pods.
+    Create it while the lab is healthy. It then looks up a sample pod on each node, and can later run commands in these
+    pods without an API server.
     """
 
     def __init__(self, admin: RunningLabAdmin) -> None:
@@ -186,9 +187,9 @@ class Reference:
             transport.close()
 
     def _count_members(self, regions: Sequence[LabRegion]) -> int:
-        """Count the running database members by Patroni's majority, less those in `regions` that answer no query.
+        """Count the database members that most Patroni instances in `regions` list as running, and that answer a query.
 
-        A member whose cluster's API server does not respond cannot be queried, so it counts as Patroni reports it.
+        A member outside `regions`, whose API server does not respond, cannot be queried. It counts if it is listed.
         """
         votes: Counter[str] = Counter()
         views = 0

@@ -170,7 +170,10 @@ def _deletions(admin: LabAdmin, region: LabRegion) -> Iterator[Failure]:
 
 
 def _obstructions(region: LabRegion) -> Iterator[Failure]:
-    """Yield failures in which admission control blocks new pods, each also with new nodes, as after autoscaling."""
+    """Yield failures in which admission control blocks new pods.
+
+    Each has a second variant in which the region's nodes also look newly registered, as after autoscaling.
+    """
     for name, create in OBSTRUCTIONS.items():
         steps = create(region, name)
         yield Failure(name, region.name, steps, (name,))

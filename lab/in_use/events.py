@@ -133,9 +133,9 @@ def schedule(topology: LabTopology, seed: str) -> Iterator[Event]:
 
 
 def _rounds(topology: LabTopology, random: Random) -> Iterator[Event]:
-    """Yield random events endlessly: every kind of action once, then only those on other teams' workloads.
+    """Yield random events endlessly: first every kind of action once, then only actions on other teams' workloads.
 
-    Every kind comes first so that a short run sees them all.
+    This order lets even a short run see every kind of action.
     """
     actions: list[Action] = [
         Evict(RUN),

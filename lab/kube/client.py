@@ -85,7 +85,7 @@ _BY_CODE: Mapping[int, type[ApiError]] = {404: NotFound, 409: Conflict, 410: Gon
 
 
 def error_from_status(status: Mapping[str, Any], code: int, request: str) -> ApiError:
-    """Return the ApiError subclass instance for a Kubernetes `Status`; `code` is the HTTP status if it has none."""
+    """Return the ApiError for a Kubernetes `Status` object. `code` is the HTTP status, used if `status` has none."""
     code = int(status.get("code") or code)
     reason = str(status.get("reason") or "")
     kind = AlreadyExists if reason == "AlreadyExists" else _BY_CODE.get(code, ApiError)

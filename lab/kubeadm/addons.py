@@ -80,10 +80,10 @@ COCKROACHDB = Component(
 
 
 def is_provided(component: Component) -> bool:
-    """Return whether the user's image directory has the component. Image tags are not compared.
+    """Return whether the user's image directory has the component's chart and images. Image tags are not compared.
 
     Raises:
-        ProvisionError: the directory is invalid, or has the chart or the main image but not everything.
+        ProvisionError: the directory is invalid, or has the chart or the main image but lacks another part.
     """
     directory = images.user_directory()
     if directory is None:
@@ -174,7 +174,7 @@ def _download(directory: Path, file: str, argv: list[str], step: StepContext) ->
 
 
 def settings(folder: LabFolder, topology: LabTopology, addons: Collection[Addon]) -> AddonSettings | None:
-    """Return the settings to install `addons`, except those that the lab simulates; None if it simulates all.
+    """Return the settings that install `addons`, except the add-ons that the lab simulates; None if that leaves none.
 
     The Helm values files are written to `folder`.
     """

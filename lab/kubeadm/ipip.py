@@ -92,7 +92,10 @@ class _Relay:
 
 
 def _has_kernel_device(namespace: str) -> bool:
-    """Return whether the kernel has IP-in-IP. Creating a tunnel loads the module, which adds `tunl0` everywhere."""
+    """Return whether the kernel supports IP-in-IP, by creating and deleting a tunnel in a network namespace.
+
+    As a side effect, this loads the `ipip` module, which adds `tunl0` to every network namespace.
+    """
     try:
         with kernel.netlink(namespace) as net:
             net.ip.link("add", ifname="ipip0", kind="ipip", ipip_remote="192.0.2.1")

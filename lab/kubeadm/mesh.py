@@ -136,7 +136,8 @@ class CniServer:
     async def call(self, variables: Mapping[str, str]) -> dict[str, Any]:
         """Handle a CNI command (ADD, DEL or VERSION) given by its CNI_* environment variables; return the result.
 
-        The container runtime repeats DEL, and may do so after it has added a new sandbox for a pod of the same name.
+        A DEL for any container but the pod's current sandbox is ignored. The container runtime repeats DEL, and may do
+        so after it has added a new sandbox for a pod of the same name.
         """
         if variables["CNI_COMMAND"] == "VERSION":
             return {"supportedVersions": [cni_plugin.VERSION]}

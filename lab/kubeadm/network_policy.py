@@ -71,7 +71,10 @@ class Sandboxes:
         self.by_file: dict[Path, CniSandbox] = {}
 
     def refresh(self, roots: dict[str, Path]) -> bool:
-        """Refresh the sandboxes and their netns links, and return whether they changed."""
+        """Reread the pod sandboxes, update the names of their network namespaces, and return whether any changed.
+
+        `roots` has the root directory of each node.
+        """
         current = {}
         for root in roots.values():
             with suppress(OSError):
@@ -89,7 +92,10 @@ class Sandboxes:
 
 
 async def name_pod_namespaces(topology: LabTopology) -> None:
-    """Name the network namespaces of a real CNI's pods until cancelled. That CNI enforces the policies itself."""
+    """Keep giving the pods' network namespaces names of the form "REGION.NAMESPACE.POD", until cancelled.
+
+    This is for a lab with a real CNI, which enforces network policy itself.
+    """
     clusters = [(Sandboxes(region.name), region.nodes) for region in topology.regions]
     while True:
         for sandboxes, nodes in clusters:
@@ -179,7 +185,10 @@ table {GUARD_TABLE} {{
 
 
 def database_policies(plan: Plan, region: RegionPlan) -> list[KubeObject]:
-    """Return the initial database NetworkPolicy, without remote pods, for the database and the probe namespace."""
+    """Return the database's initial NetworkPolicy twice: for the database's namespace and for the probe namespace.
+
+    It does not yet list the IPs of pods in other regions, which `sync_remote_pods` adds.
+    """
     namespaces = _namespaces(plan, region)
     policy = kubernetes_policy(plan, policy_in(*namespaces), region, lambda _role, _region: ())
     return [

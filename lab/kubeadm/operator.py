@@ -82,7 +82,7 @@ def _tls_entry(file: str) -> str:
 
 
 def _pod_template(stateful_set: KubeObject, plan: DatabasePlan, region: str) -> Iterator[KubeObject]:
-    """Yield the claims and the PodTemplate for the only replica of a StatefulSet spec."""
+    """Yield the PersistentVolumeClaims and the PodTemplate for the only replica of a StatefulSet, given its spec."""
     template, namespace, host = stateful_set["template"], plan.namespace(region), plan.pod_fqdn(region, "$(POD_NAME)")
     spec = template["spec"]
     spec["subdomain"] = plan.service

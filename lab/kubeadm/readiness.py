@@ -120,7 +120,7 @@ def check_routes(node: LabNode, expected: Sequence[IPv4Network]) -> None:
 def check_operator(cluster: AdminReader, namespace: str) -> None:
     """Raise NotReadyError unless the stand-in for the CockroachDB operator has created a database pod.
 
-    No workload's status counts that pod.
+    `check_workloads` would miss that pod, because no StatefulSet or Deployment owns it.
     """
     if not cluster.items(f"/api/v1/namespaces/{namespace}/pods?labelSelector=app=cockroachdb"):
         raise NotReadyError(f"{cluster.region}: the operator has created no pod in namespace {namespace}")

@@ -47,7 +47,7 @@ _TCP_CLOSING = "10s"
 
 
 def security_group(topology: LabTopology, region: LabRegion) -> SecurityGroup:
-    """Return the nodes' security group, with the minimum rules that the published environments need."""
+    """Return the nodes' security group, with the minimum rules that the reference AWS or Azure environment needs."""
     name = f"crdb-{region.name}-nsg" if topology.cloud == AZURE else "mesh-nodes"
     rules = _azure_rules(topology) if topology.cloud == AZURE else _aws_rules(topology, region)
     return SecurityGroup(region.name, name, tuple(rules))
@@ -193,7 +193,10 @@ table ip {TABLE} {{
 
 
 def _peering_rules(topology: LabTopology, region: LabRegion) -> Iterator[str]:
-    """Yield rules that block transit over peerings and implement Azure's two peering settings."""
+    """Yield the nftables rules that stop a VPC router from forwarding a peer's traffic on to another network.
+
+    On Azure, further rules implement the peering settings allowVirtualNetworkAccess and allowForwardedTraffic.
+    """
     others = topology.neighbours(region.name)
     devices = _one_of(f'"{other.name}"' for other in others)
     yield f'iifname {devices} oifname != "{SUBNET_BRIDGE}" counter drop comment "{NOT_TRANSITIVE}"'

@@ -85,7 +85,7 @@ class RouterState:
 
     @cached_property
     def vpc_cidrs(self) -> tuple[IPv4Network, ...]:
-        """The VPC CIDRs: blackhole routes that cover a subnet."""
+        """The VPC CIDRs, read from the router's blackhole routes that cover one of its subnets."""
         return tuple(
             destination
             for route in self.routes
@@ -202,9 +202,10 @@ def _route(state: RouterState, route: Json) -> CloudRoute:
 
 
 def _peering_ends(cloud: str, state: RouterState, vpc_cidrs: Mapping[str, IPv4Network]) -> Iterator[PeeringEnd]:
-    """Yield the router's peerings. A link that is down on one side is a peering that this side has not accepted.
+    """Yield a VPC router's side of each peering. A link set down on one side stands for a peering not accepted there.
 
-    AWS reports both sides as pending. Azure omits that side and reports the other as Initiated.
+    For such a peering, AWS reports both sides as pending. Azure omits the side that is down, and reports the other as
+    Initiated.
     """
     for device in state.peerings:
         allows_traffic: bool | None = None
@@ -229,7 +230,10 @@ def _peering_ends(cloud: str, state: RouterState, vpc_cidrs: Mapping[str, IPv4Ne
 
 
 def _peering_settings(state: RouterState, device: str) -> tuple[bool, bool]:
-    """Return Azure's (allowVirtualNetworkAccess, allowForwardedTraffic) for a peering, each by its first rule match."""
+    """Return Azure's (allowVirtualNetworkAccess, allowForwardedTraffic) for the peering on `device`.
+
+    Each is true if the router's first nftables rule for that kind of traffic accepts it, or if there is no such rule.
+    """
     verdicts: dict[str, bool] = {}
     for rule in state.rules.get(("ip", TABLE, "peerings"), ()):
         matches = {_match_field(match): match for match in _statements(rule, "match")}

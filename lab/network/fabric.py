@@ -102,7 +102,8 @@ def peering_ends(topology: LabTopology, region: LabRegion) -> Iterator[tuple[Lab
 def _create_links(topology: LabTopology, region: LabRegion) -> None:
     """Create a VPC router's bridge and its links to the region's nodes, the peered VPCs and the internet.
 
-    Side `a` of a peering creates its veth pair. In a wide-area lab, `wide_area` joins TAP devices instead.
+    A peering is one veth pair, created in the call for the region `peering.a`. In a lab with wide-area delays, each
+    side gets a TAP device instead, and the module `wide_area` relays frames between them.
     """
     with kernel.netlink(region.router) as net:
         net.ip.link("add", ifname=SUBNET_BRIDGE, kind="bridge", br_mcast_snooping=0)

@@ -52,7 +52,7 @@ def sudo_command() -> str:
 
 
 def programs(*users: str) -> dict[str, list[str]]:
-    """Return the Debian packages of each program, by name, that programs.txt lists for components such as "lab"."""
+    """Return {program: its Debian packages} for the programs that programs.txt lists for `users`, such as "lab"."""
     rows = map(str.split, Path(__file__).with_name("programs.txt").read_text().splitlines())
     needed = (row for row in rows if row and set(row[0].split(",")) & set(users))
     return {name: row[2:] for row in needed for name in row[1].split("|")}
@@ -88,7 +88,7 @@ def _check_machine() -> None:
 
 
 def _check_root() -> None:
-    """Raise LabUnavailableError unless this process runs as root. The remedy is its own command line under sudo."""
+    """Raise LabUnavailableError unless this process runs as root. The error suggests the same command under sudo."""
     if os.geteuid() == 0:
         return
     script = Path(sys.executable).with_name("meshproof")
@@ -100,7 +100,10 @@ def _check_root() -> None:
 
 
 def _try_namespaces() -> None:
-    """Create the lab's namespaces once, with a new /proc. Raises OSError with the output of `unshare`."""
+    """Test whether this host can create a lab's namespaces and mount a new /proc in them.
+
+    Raises OSError with the output of `unshare`, or if root is confined to a user namespace.
+    """
     result = subprocess.run(["unshare", *NAMESPACES, "--mount-proc", "true"], capture_output=True, text=True)
     if result.returncode:
         raise OSError(" ".join(result.stderr.split()))

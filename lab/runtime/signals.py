@@ -23,7 +23,10 @@ _EXITED = "ZX"
 
 
 def processes(prefixes: Sequence[str]) -> dict[int, str]:
-    """Return {PID: state letter} for each netns named with one of `prefixes`, except zombies and pause processes."""
+    """Return {PID: state letter} of the processes in the network namespaces whose names start with one of `prefixes`.
+
+    Zombies and the pods' pause processes are left out.
+    """
     namespaces = {
         (entry.stat().st_dev, entry.stat().st_ino)
         for entry in NETNS_DIR.iterdir()
@@ -33,7 +36,10 @@ def processes(prefixes: Sequence[str]) -> dict[int, str]:
 
 
 def send(number: signal.Signals, prefixes: Sequence[str]) -> dict[int, str]:
-    """Signal the pods' running (SIGSTOP) or stopped (SIGCONT) processes; return their earlier states by PID."""
+    """Send SIGSTOP to the running, or SIGCONT to the stopped processes; return their earlier state letters by PID.
+
+    `prefixes` selects the processes by the name of their network namespace.
+    """
     stopping = number is signal.SIGSTOP
     pending = {pid: state for pid, state in processes(prefixes).items() if (state == _STOPPED) != stopping}
     for pid in pending:
@@ -62,7 +68,10 @@ def _is_pause(status: dict[str, str]) -> bool:
 
 
 def main() -> None:
-    """Repeat the signal until it has reached all processes, including new ones; exit with 1 on timeout."""
+    """Send the command line's signal (STOP or CONT) to the processes in the network namespaces with its prefixes.
+
+    Repeat until the signal has reached all processes, including new ones; exit with 1 on timeout.
+    """
     action, *prefixes = sys.argv[1:]
     attempt = partial(send, signal.Signals[f"SIG{action}"], prefixes)
     if remaining := poll(attempt, until=lambda pending: not pending, within=TIMEOUT, wait=_POLL_INTERVAL_S):

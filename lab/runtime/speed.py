@@ -45,7 +45,7 @@ def time_rounds() -> list[float]:
 def slowdown_of(seconds: list[float]) -> float:
     """Return the median of `seconds` divided by `REFERENCE_S`, in steps of 0.5 from 1 to `MAX_SLOWDOWN`.
 
-    The steps give the runs on one host the same budgets.
+    The factor scales a lab's budgets. It is rounded so that all runs on one host get the same budgets.
     """
     factor = round(2 * median(seconds) / REFERENCE_S) / 2
     return min(max(1.0, factor), MAX_SLOWDOWN)

@@ -149,9 +149,9 @@ class Bench:
     Attributes:
         verdict_changes: by requirement, the verdicts of the baseline and the working tree; see `changed_verdicts`.
         baseline: the commit or checkout to compare with, or "".
-        commit: its abbreviated hash, once it has been measured.
+        commit: the baseline's abbreviated hash, once the baseline has been measured.
         lab: the name of a running lab to use instead of new ones, or "".
-        runs: the samples that each of `SHARED_SETUP` takes.
+        runs: the number of samples for the benchmarks that take all their samples in one call (`SHARED_SETUP`).
     """
 
     profile: str
@@ -435,7 +435,10 @@ def as_data(bench: Bench, host: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def with_earlier_results(data: dict[str, Any], path: Path) -> dict[str, Any]:
-    """Return `data` plus the metrics that only the `bench.json` at `path` has, marked with their profile and CPU."""
+    """Return `data` plus the metrics that it lacks and the earlier `bench.json` at `path` has.
+
+    Each added metric is marked with the lab profile and the CPU of the earlier run.
+    """
     earlier = json.loads(path.read_text()) if path.exists() else data
     origin = {"earlier_run": f"{earlier['profile']}, {earlier['machine']['cpu']}"}
     rows = {key: origin | row for key, row in earlier["metrics"].items()} | data["metrics"]

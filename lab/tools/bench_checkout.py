@@ -62,7 +62,7 @@ class Timing:
 
 @dataclass(frozen=True)
 class SuiteRun:
-    """A run of the checks, with the content of its compliance.json and the counts of the plugin `COUNTER`."""
+    """A run of the checks: its timing, its compliance.json, and its numbers of API requests and probes."""
 
     timing: Timing
     report: dict[str, Any]
@@ -119,7 +119,7 @@ class Checkout:
         return Path(json.loads(status.output)["environment"])
 
     def run_suites(self, environment: Path, requirements: Sequence[str] = (), *, under: Sequence[str] = ()) -> SuiteRun:
-        """Run the non-disruptive checks, as the argument of the command `under` if there is one. Raises BenchError."""
+        """Run the non-disruptive checks. `under` is a command prefix that wraps the run. Raises BenchError."""
         with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as scratch:
             plugin = Path(shutil.copy(CURRENT.root / COUNTER, scratch))
             timing = self.run(
@@ -138,9 +138,9 @@ CURRENT = Checkout(Path(__file__).resolve().parents[2], sys.executable)
 
 @cache
 def export_baseline(commit: str) -> Checkout:
-    """Return the commit as a tree in the user's cache, with a virtual environment from its own requirements.
+    """Export a commit to the user's cache, give it a virtual environment from its own requirements, and return it.
 
-    The path of a checkout that has its virtual environment is used as it is.
+    `commit` can also be the path of a checkout that has a virtual environment. That checkout is used as it is.
 
     Raises:
         BenchError: the commit is not in this clone, or its setup failed.

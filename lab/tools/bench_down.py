@@ -31,10 +31,11 @@ _WITH_TIMES = '{ echo; "$@" 2>&1; } | while IFS= read -r line; do echo "$(date +
 
 
 def measure_down(trees: Sequence[Checkout], lab: str, runs: int) -> Iterator[tuple[Checkout, dict[str, float]]]:
-    """Time `runs` runs of each source tree on the healthy lab and with each failure of a worker; yield samples.
+    """Time `runs` runs of each source tree on the healthy lab and during each failure of a worker node.
 
-    A failure is planted once, except that the worker is unplugged just before each run.
-    The last tree is the working tree. Only it also runs with a region powered off.
+    Yield (tree, seconds by metric name) for each run. A closed kubelet port or a hung kubelet lasts for all its runs,
+    whereas the worker is unplugged anew just before each run. The last of `trees` is the working tree, and is the only
+    one that also runs with a region powered off.
 
     Raises:
         BenchError: a run had another exit code than expected, or the lab could not be changed.
@@ -80,9 +81,10 @@ def measure_down(trees: Sequence[Checkout], lab: str, runs: int) -> Iterator[tup
 
 
 def down_ratios(before: dict[str, list[float]], after: dict[str, list[float]]) -> dict[str, float]:
-    """Return ratios of median run times by metric name: mostly working tree (`after`) to baseline (`before`).
+    """Return ratios of median run times by metric name, of the working tree (`after`) to the baseline (`before`).
 
-    Both hold samples of `measure_down`. `before` is empty without a baseline.
+    Both hold samples of `measure_down`; `before` is empty without a baseline. "down_region_growth" instead compares
+    the working tree's runs with a region down to its runs on the healthy lab.
     """
     pairs = {
         "down_healthy_share": (after["down_healthy_s"], before.get("down_healthy_s")),

@@ -94,7 +94,7 @@ class LargeMesh:
         return self.meshproof(tree, servers.KUBECONFIG, "init", *contexts, "-o", str(self._environment))
 
     def prepare(self, tree: Checkout) -> None:
-        """Write a tree's environment file, and grant its verifier the default tier."""
+        """Write the environment file with a source tree's `init`, and create the verifier's roles and kubeconfig."""
         self.init(tree)
         verifier, environment = self.folder / "verifier.kubeconfig", str(self._environment)
         verifier.unlink(missing_ok=True)

@@ -22,7 +22,10 @@ _NAME = "kubernetes.io/metadata.name"
 
 
 def tenant_objects(pods: int, addresses: Iterator[IPv4Address]) -> Iterator[KubeObject]:
-    """Yield pods of 6 kB and, for every 60, a namespace with 6 Services, 6 ServiceAccounts and 4 NetworkPolicies."""
+    """Yield other teams' objects: pods of 6 kB each, in namespaces of 60 pods.
+
+    Each namespace also has 6 Services, 6 ServiceAccounts and 4 NetworkPolicies.
+    """
     for number in range(pods // (APPLICATIONS * REPLICAS)):
         team = f"team-{number}"
         yield _object("Namespace", "", team, labels={_NAME: team})

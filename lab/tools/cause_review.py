@@ -39,7 +39,7 @@ _VOLATILE = re.compile(
 
 
 def wrong_places(fault: Fault, lab: LabTopology, causes: Iterable[str]) -> list[str]:
-    """Return the texts of the causes that name nodes or regions of the lab, but none in which the fault was planted."""
+    """Return the root cause texts that name nodes or regions of the lab, but none in which the fault was planted."""
     nodes = [node.name for region in lab.regions for node in region.nodes]
     regions = [region.name for region in lab.regions]
     planted_nodes = fault.nodes(lab)
@@ -56,11 +56,11 @@ def _names_only_others(text: str, names: Iterable[str], planted: Collection[str]
 
 
 def review_incident(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list[str]]:
-    """Judge whether the causes in a compliance.json describe an incident: a fault with `names` to match.
+    """Judge whether the root causes in a compliance.json describe a planted fault that has patterns in `Fault.names`.
 
     Returns:
-        Whether the first cause has those names, and each further part of the fault is a cause too; and the requirements
-        of all other causes, which would have a reader change something healthy.
+        Whether the first cause matches all patterns, and each further part of a combined fault has a cause too; and
+        the requirement ids of all other causes, which would have a reader change something healthy.
     """
     causes = [cause for cause in (report["root_cause"], *report["other_causes"]) if cause]
     causes = [cause for cause in causes if cause["requirement"] not in LAB_ADVISORIES]
@@ -80,11 +80,11 @@ def review_incident(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list
 
 
 def review_setup(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list[str]]:
-    """Judge whether the causes in a compliance.json name the set-up step that a fault has `left_out`.
+    """Judge whether the root causes in a compliance.json name the mesh set-up step that a planted fault left out.
 
     Returns:
-        Whether the run failed, with that step and the fault's `names` in its first cause; and the requirements of the
-        other causes that fail the gate although no object shows a step.
+        Whether the run failed, and its first cause has that step and matches the patterns in `Fault.names`; and the
+        requirement ids of the other causes that fail the gate although no API object shows a missing or wrong step.
     """
     if not (first := report["root_cause"]):
         return False, []
@@ -97,7 +97,10 @@ def review_setup(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list[st
 
 
 def run_confirm(command: str) -> CommandOutput | None:
-    """Run a report's `confirm` command in a shell; return None, and run nothing, unless all parts are `lab exec`."""
+    """Run the shell command that a report prints to confirm a root cause, and return its output.
+
+    Return None, and run nothing, unless each command in it is a `meshproof lab exec`.
+    """
     parts = re.split(r"\n| \|\| | && | ; ", command)
     if not all(part.startswith(LAB_EXEC) for part in parts):
         return None
@@ -105,7 +108,7 @@ def run_confirm(command: str) -> CommandOutput | None:
 
 
 def run_script(command: str, parts: int = 1) -> CommandOutput:
-    """Run a shell command in which `meshproof` is that of this source tree. Each of its parts extends the timeout."""
+    """Run a shell script in which `meshproof` is that of this source tree, with `parts` times `COMMAND_TIMEOUT`."""
     script = f'meshproof() {{ {shlex.quote(sys.executable)} -m meshproof "$@"; }}\n{command}'
     limit = ("timeout", str(COMMAND_TIMEOUT.total_seconds() * parts))  # it ends the whole process group
     result = subprocess.run(

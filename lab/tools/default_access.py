@@ -29,10 +29,10 @@ class DefaultAccess:
 def default_access(
     admin: RunningLabAdmin, folder: Path, *, python: str = sys.executable, root: Path = IMPORT_ROOT
 ) -> Iterator[DefaultAccess]:
-    """Run `init`, `rbac --apply` and `kubeconfig` on a lab, and yield the files; restore its own roles at the exit.
+    """Run `meshproof init`, `rbac --apply` and `kubeconfig` on a lab, and yield the files that they write.
 
     Args:
-        admin: administrative access to a lab with a database. The commands replace that lab's own roles.
+        admin: administrative access to a lab with a database. Its verifier's RBAC roles are replaced for the block.
         folder: receives the files. The caller removes it.
         python: the interpreter that runs the commands.
         root: the source tree from which the commands run.

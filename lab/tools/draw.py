@@ -113,8 +113,8 @@ def _survey(lab: TrialLab, regions: set[str]) -> dict[str, Failure]:
 def _are_nodes_ready(lab: TrialLab, since: datetime) -> bool:
     """Return whether all nodes are Ready, and have renewed their Leases after `since`.
 
-    A kubelet that returns updates its pods before its Node, so the lab's own checks can pass earlier. One that has not
-    yet returned can lose its Ready condition during the next trial.
+    A recovering kubelet updates its pods before its Node object, so the lab's health checks can pass too early. A node
+    whose kubelet has not yet renewed its Lease can lose its Ready condition during the next trial.
     """
     for node in lab.admin.topology.nodes:
         lease = lab.admin.get(node.region, f"{NODE_LEASES}/{node.name}")

@@ -13,8 +13,9 @@ UNPLACED, WRONG = "without a single hop", "at a WRONG hop"
 def judge_placement(planted: Collection[str], traces: Iterable[TraceEntry]) -> str:
     """Rate how exactly the traces locate the hops of the planted faults: RIGHT, AMONG_TWO, UNPLACED or WRONG.
 
-    WRONG: a trace names only hops without a fault. RIGHT: each fault is the only hop of a trace; AMONG_TWO: or one of
-    two. `planted` has values of `Fault.hop`. A packet that is changed and then lost counts where it was changed.
+    WRONG: a trace names only hops without a fault. RIGHT: for each fault, a trace names its hop alone. AMONG_TWO: for
+    each fault, a trace names its hop and at most one other. UNPLACED: any other result. `planted` has values of
+    `Fault.hop`. A packet that is changed and then lost counts where it was changed.
     """
     named = [_names(trace, trace.loss) for trace in traces if trace.loss]
     if any(hops.isdisjoint(planted) for hops in named):

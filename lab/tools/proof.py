@@ -69,7 +69,10 @@ class FaultTrial:
 
     @property
     def passed(self) -> bool:
-        """Whether the fault was detected without a false alarm, an error, a wrong place or a useless command."""
+        """Whether the fault was detected, with no error, no false alarm and no root cause in the wrong place.
+
+        Each command that the report printed to confirm a cause must also have shown the fault.
+        """
         is_misplaced = self.placement == WRONG or bool(self.wrong_places)
         is_misplaced |= self.default_tier and not self.layer_correct
         return self.detected and not (self.unexpected or self.error or is_misplaced or self.useless_confirms)
@@ -129,7 +132,7 @@ class ProofRecord:
         """Load the earlier trials and the baseline from the folder's `proof.json`, if it exists.
 
         Raises:
-            ValueError: the trials are malformed, or have another scope, so that continuing would overwrite them.
+            ValueError: the trials are malformed, or ran with another `narrow` or `default_tier` and would be lost.
         """
         if (path := self.folder / "proof.json").exists():
             trials, self.baseline = read_proof(path)
@@ -155,10 +158,11 @@ class ProofRecord:
         self.write()
 
     def write(self) -> dict[str, Any]:
-        """Write `proof.json` and `proof.md`, each atomically, and return the content of the former.
+        """Write `proof.json` and `proof.md`, each atomically, and return the content of `proof.json`.
 
-        `uncovered` lists, by profile, the baseline's requirements without a detected fault. `never_red` has its checks
-        that no fault made fail. `layers_right` is a share of the faults outside batches, or None if there are none.
+        Its key `uncovered` lists, by profile, the requirements that pass on a healthy lab and have no detected fault.
+        `never_red` lists the checks that pass there and that no fault made fail. `layers_right` is the share of the
+        faults outside batches whose layer was diagnosed correctly, or None if there are no such faults.
         """
         trials, total = self.trials.values(), len({*self.selected, *self.trials})
         alone = [trial for trial in trials if not trial.batch]

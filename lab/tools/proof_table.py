@@ -53,7 +53,10 @@ def published_trials() -> list[FaultTrial]:
 
 
 def merged(trials: Iterable[FaultTrial]) -> list[FaultTrial]:
-    """Return the last trial of each fault, profile and scope, sorted. Those of removed faults are left out."""
+    """Return the last trial for each combination of fault, profile, `default_tier` and `narrow`, sorted.
+
+    Trials of faults that no longer exist are left out.
+    """
     known = _faults()
     last = {(trial.requirement, trial.name, trial.profile, trial.default_tier, trial.narrow): trial for trial in trials}
     return [trial for _, trial in sorted(last.items()) if (trial.profile, trial.name) in known]

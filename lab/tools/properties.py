@@ -45,7 +45,7 @@ class Trial:
 
     @property
     def items(self) -> list[str]:
-        """The texts of the report's causes that fail the gate, and of its obstacles to observation."""
+        """The texts of the report's causes that fail the gate, and of its gaps on unobservable clusters or nodes."""
         causes = [" ".join((*cause.where, cause.observed, cause.text)) for cause in self.causes]
         return causes + [f"{gap.subject} {gap.observed}" for gap in self.report.obstacles]
 
@@ -55,7 +55,10 @@ class Trial:
         return not (is_network_working and health.are_nodes_ready and health.members == self.members)
 
     def names(self, failure: Failure, text: str) -> bool:
-        """Return whether a text names a failure's region and, if that cluster's API responds, one of its `names`."""
+        """Return whether a report's text names a failure: its region, and one of the names in `failure.names`.
+
+        The region alone suffices if that cluster's API server did not respond.
+        """
         is_silent = failure.region in (*self.before.silent_clusters, *self.after.silent_clusters)
         return failure.region in text and (is_silent or any(name in text for name in failure.names))
 
@@ -80,7 +83,7 @@ def broken_properties(trial: Trial) -> list[str]:
 
 
 def named_failures(trial: Trial) -> list[str]:
-    """Return the names of the failures that a cause or an obstacle names."""
+    """Return the names of the planted failures that the report mentions in a root cause or a gap (`Trial.items`)."""
     return [failure.name for failure in trial.failures if any(trial.names(failure, text) for text in trial.items)]
 
 

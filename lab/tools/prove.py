@@ -165,7 +165,10 @@ class SuiteRun:
         return sorted({str(finding.subject) for finding in self.violations(requirement)})
 
     def has_found(self, fault: Fault) -> bool:
-        """Return whether the run violated all of the fault's `must_violate`, its own requirement at the right place."""
+        """Return whether the run detected a planted fault.
+
+        All requirements in `fault.must_violate` must be violated, and `fault.requirement` at the fault's place.
+        """
         if any(self.failing.get(requirement) != Outcome.VIOLATED.value for requirement in fault.must_violate):
             return False
         if any(row["id"] in fault.harm and row["advisory"] for row in self.rows):
@@ -276,7 +279,10 @@ class TrialLab:
 
     @contextmanager
     def as_user(self) -> Iterator[None]:
-        """Run the block's trials with the access that the README's commands give. Raises FaultError."""
+        """Run the block's trials with a new user's access: the unedited file from `init`, and its verifier.
+
+        Raises FaultError.
+        """
         previous = self.access
         with (
             tempfile.TemporaryDirectory(dir=self._reports) as folder,
@@ -335,7 +341,7 @@ class TrialLab:
         return process.returncode
 
     def run_baseline(self) -> dict[str, str]:
-        """Run the suites without a fault; return requirement ids by passing check, or {} if `access` is set.
+        """Run the suites without a fault, and return {passing check: its requirement id}; {} within `as_user`.
 
         Raises:
             FaultError: a requirement failed.
@@ -410,7 +416,9 @@ class TrialLab:
         return run, error
 
     def _follow_remedy(self, fault: Fault, run: SuiteRun, evidence: Path) -> None:
-        """Apply the script and the rules that the first cause prints, and record the trial beside its recording.
+        """Apply the fix script and firewall rules of the report's first cause, run the suites again, and undo the fix.
+
+        If there is a script, its result is written to trial.json in the recording under `evidence`.
 
         Raises:
             FaultError: the script failed, or the run after it did.
@@ -532,7 +540,8 @@ class TrialLab:
         """Return pytest arguments that select the non-disruptive checks and those of the fault's requirement.
 
         Outages dominate the run time, so survival faults run only their own requirement. Port scans run only for policy
-        faults. Other faults run the policy checks in a deterministic sample. A user selects nothing.
+        faults. Of the other faults, only a deterministic sample runs the policy checks. Within `as_user`, the result is
+        empty, so that the run has the default selection.
         """
         if self.access:
             return ()
@@ -574,13 +583,13 @@ def prove(
     batch_size: int = 1,
     default_tier: bool = False,
 ) -> None:
-    """Try the pending faults in temporary labs, one at a time.
+    """Plant each pending fault of `record` in a temporary lab, run the suites, and record the result.
 
-    The faults of a profile share two labs, one with and one without the database. A lab is replaced if a fault could
-    not be applied or healed. If it does not start or fails its baseline, its faults are not tried. `narrow` checks only
-    each fault's requirement and skips the baseline, so it detects neither false alarms nor uncovered requirements.
-    With a `seed`, the labs have other teams, a default deny and random events. With `default_tier`, every lab has the
-    database.
+    One lab runs at a time. The faults of a profile share two labs, one with and one without the database. A lab is
+    replaced if a fault could not be applied or healed. If a lab does not start, or fails its baseline (a run without
+    faults), its faults are not tried. `narrow` checks only each fault's requirement and skips the baseline, so it
+    detects neither false alarms nor uncovered requirements. With a `seed`, the labs have other teams' workloads, a
+    default-deny policy and random cluster events. With `default_tier`, every lab has the database.
     """
     for stale in state.all_labs():  # of a run that got SIGKILL
         if stale.state.name.startswith(LAB_PREFIX) and not stale.state.process.alive:
@@ -706,7 +715,10 @@ def _seeds(names: Iterable[str] | None) -> list[int]:
 
 
 def _generated(options: argparse.Namespace) -> Iterator[tuple[str, Fault]]:
-    """Yield (profile, fault) for each "seed-N" in --fault. Raises ValueError if the running lab cannot have it."""
+    """Yield (profile, the fault generated from seed N) for each "seed-N" in --fault.
+
+    Raises ValueError if the fault needs a database and the running lab has none.
+    """
     for seed in _seeds(options.fault):
         for lab in _labs(options):
             if (fault := generate(lab, seed)).database and not lab.database:

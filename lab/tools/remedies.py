@@ -103,7 +103,7 @@ def _rules(traffic: str, directions: str, lab: LabTopology) -> Iterator[Step]:
 
 
 def _parse_traffic(text: str) -> tuple[int | None, tuple[int, int] | None]:
-    """Return the protocol and the ports of a `SecurityRule`."""
+    """Parse a firewall rule's traffic, such as "TCP 179", into (IP protocol number, port range); None means all."""
     if text == ALL_TRAFFIC:
         return None, None
     kind, _, number = text.rpartition(" ")

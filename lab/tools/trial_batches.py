@@ -47,7 +47,7 @@ def _needs_only_clusters(requirement: str) -> bool:
 
 
 def one_per_requirement(faults: Iterable[tuple[str, Fault]]) -> list[tuple[str, Fault]]:
-    """Return the first (profile, fault) of each requirement, preferring a fault that declares its place."""
+    """Return the first (profile, fault) of each requirement, preferring a fault with an expected location (`place`)."""
     chosen: dict[str, tuple[str, Fault]] = {}
     for profile, fault in faults:
         if fault.requirement not in chosen or (fault.place and not chosen[fault.requirement][1].place):
@@ -96,7 +96,10 @@ def _affects(fault: Fault, other: Fault) -> bool:
 
 
 def _restarts_with_secret_of(fault: Fault, other: Fault) -> bool:
-    """Return whether `fault` restarts a member while `other` edits a Secret, whose certificates it would keep."""
+    """Return whether `fault` restarts a database member while `other` edits a Secret.
+
+    The restarted member would load the edited certificates and keep them.
+    """
     restarts_member = any(isinstance(step, ReconfigureMember | TagStandbys) for step in fault.steps)
     return restarts_member and any(isinstance(step, EditSecret) for step in other.steps)
 

@@ -34,7 +34,10 @@ _CAUSES = (
 
 
 def ready_remotes(remotes: Iterable[RemoteCluster], region: str, node: str) -> frozenset[str]:
-    """Return the remote clusters that a node's agent reports as ready; without agent reports, the cluster's own."""
+    """Return the remote clusters that the CNI agent on a node reports as ready.
+
+    If no agent of the region has reported, use the cluster-wide status instead.
+    """
     links = [link for link in remotes if link.region == region]
     by_agents = any(link.node for link in links)
     return frozenset(link.remote for link in links if link.ready and link.node == (node if by_agents else None))

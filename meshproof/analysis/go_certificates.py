@@ -14,7 +14,7 @@ _CAUSE = "CockroachDB and its Go clients reject this certificate, even where Ope
 
 
 def go_rejection(certificate: Certificate, *, is_anchor: bool) -> str:
-    """Return why Go rejects a certificate, or "". It does not verify the signature of a trust anchor."""
+    """Return why Go's TLS library rejects a certificate, or "". Go does not verify the signature of a trust anchor."""
     unhandled = sorted(set(certificate.critical_constraints) - _CONSTRAINTS)
     defects = {
         "a negative serial number": certificate.serial.startswith("-"),

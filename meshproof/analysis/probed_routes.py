@@ -27,9 +27,9 @@ class ProbedAddresses:
 
 
 def probed_addresses(matrix: ReachabilityMatrix) -> defaultdict[NodeKey, ProbedAddresses]:
-    """Return, by node, the remote pod addresses with which probes passed or failed. A probe counts for both ends.
+    """Return, by node, the remote pod addresses with which conclusive probes passed or failed.
 
-    Only conclusive probes count, and for the target too because the reply needs a route.
+    A probe counts for the target's node as well as the source's, because the reply needs a route too.
     """
     probed: defaultdict[NodeKey, ProbedAddresses] = defaultdict(ProbedAddresses)
     for source, target, _, passed in cross_region_probes(matrix):
@@ -41,9 +41,9 @@ def probed_addresses(matrix: ReachabilityMatrix) -> defaultdict[NodeKey, ProbedA
 def probe_gaps(
     plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix, probed: Mapping[NodeKey, ProbedAddresses]
 ) -> Iterator[Finding]:
-    """Yield a gap for each node that has no conclusive probe with some other region.
+    """Yield a gap for each node that has no conclusive probe with some other region, or whose region has no nodes.
 
-    If a region has no probe at all, the gap is only there.
+    A region without any probe pod causes gaps for its own nodes, and not for every node that could not probe it.
     """
     regions = {endpoint.address: endpoint.region for endpoint in matrix.endpoints if not endpoint.on_host}
     nodes = planned_nodes(plan, inventory)

@@ -39,13 +39,13 @@ def mesh_namespaces(plan: Plan, region: str) -> set[str]:
 
 
 def declared_roles(plan: Plan) -> list[PolicyRole]:
-    """Return the roles of pods, and a role for each namespace that sends a flow."""
+    """Return the network policy roles in the plan's `policy.roles`, and one per namespace that a flow comes from."""
     roles = plan.policy.roles if plan.policy else ()
     return list(dict.fromkeys((*roles, *filter(None, map(plan.source_role, plan.flows)))))
 
 
 def is_component(labels: Iterable[tuple[str, str]]) -> bool:
-    """Return whether these are the labels of a pod of the CNI or of DNS. Any team can copy them."""
+    """Return whether these are the labels of a CNI or DNS pod. That is no proof: any team's pod can have them."""
     return bool(component_of(labels))
 
 
@@ -81,10 +81,10 @@ def is_declared_service(plan: Plan, namespace: str, name: str) -> bool:
 
 
 def restrict_inventory(inventory: Inventory, plan: Plan, unobserved: Iterable[Pod] = ()) -> Inventory:
-    """Return the inventory without other teams' Services, and with only the addresses of their pods.
+    """Return the inventory without other teams' Services, and with other teams' pods reduced to their addresses.
 
-    Whoever owns it, an object stays if its address is outside the planned CIDRs, which is a fault of the cluster's
-    IPAM, or if it is the node agent of a CNI plugin.
+    Whoever owns it, a pod or Service is kept whole if its address is outside the planned CIDRs, which is a fault of the
+    cluster's IPAM, or if it is the node agent of a CNI plugin.
     The `unobserved` pods, of nodes that are excluded or down, are also reduced to their addresses.
     """
     namespaces = {(region.name, name) for region in plan.regions for name in mesh_namespaces(plan, region.name)}

@@ -32,7 +32,7 @@ MIN_FAILURES = 2
 
 
 class Hop(str, Enum):
-    """A part of the path. A node includes its end of a pod's interface."""
+    """A pod, a node or the network on a traced flow's path. A node includes the host end of its pod's interface."""
 
     SOURCE_POD = "source-pod"
     SOURCE_NODE = "source-node"
@@ -96,9 +96,10 @@ class PointResult:
 
 @dataclass(frozen=True)
 class TraceResult:
-    """Where a traced flow's packets are lost or rewritten. `loss`, the most frequent one, ended `lost` attempts.
+    """Where a traced flow's packets are lost or rewritten.
 
-    Without capture, it has no `points` and no `changes`, and `error` is the probe whose ICMP error shows the hop.
+    `loss` is where most failed connection attempts were lost, and `lost` is their number. Without packet capture,
+    `points` and `changes` are empty, and `error` is the TTL probe whose ICMP error shows the hop.
     """
 
     flow: TracedFlow
@@ -166,7 +167,7 @@ def _without_probe_pods(hops: tuple[Hop, ...], probes: TtlProbes) -> tuple[Hop, 
 
 
 def _without_healthy_node(hops: tuple[Hop, ...], trace: Trace) -> tuple[Hop, ...]:
-    """Drop a node with mostly working paths from the suspect `hops`, if the other suspect node has none."""
+    """Return the suspect `hops` without a node whose paths mostly work, if the other suspect node is cut off."""
     paths = {Hop.SOURCE_NODE: trace.source_paths, Hop.TARGET_NODE: trace.target_paths}
     if not any(_is_cut_off(counts) for hop, counts in paths.items() if hop in hops):
         return hops
@@ -354,10 +355,11 @@ def _one_way(sender: Place, receiver: Place) -> Iterator[CapturePoint]:
 
 
 def _visible_points(trace: Trace) -> set[CapturePoint]:
-    """Return the points at which a packet would have been captured.
+    """Return the capture points that are known to work, because they captured a packet of the flow or a control.
 
-    An eBPF redirect hides one direction of a pod's interface, so each needs its own control. For an uplink, either
-    direction will do, provided that packets leave in clear text: IPsec shows them only on arrival, after decryption.
+    An eBPF redirect hides one direction of a pod's interface, so each direction must have seen a packet. On an uplink
+    one direction proves both, but only if some uplink saw a packet leave: IPsec shows packets only on arrival, after
+    decryption.
     """
     seen = {packet.point for packet in _packets((*trace.controls, *trace.attempts))}
     uplinks = {point for point in seen if point.uplink}

@@ -58,10 +58,10 @@ class Segment:
 
 
 def find_segment(trace: Trace, probes: TtlProbes) -> tuple[Segment, bool | None]:
-    """Return the part of the path where TTL probes show a flow to be lost, and whether it is the reply that is.
+    """Return the path segment in which TTL probes show a flow to be lost, and whether the lost packet is the reply.
 
-    The second value is None if the direction is unknown. The request has then reached the segment. Either it is lost
-    there, or its reply is lost anywhere on the way back.
+    The second value is None if the direction is unknown. The request has then reached the segment: either the request
+    is lost there, or its reply is lost anywhere on the way back.
     """
     if is_translated(trace):
         return Segment(), None
@@ -86,8 +86,9 @@ def find_segment(trace: Trace, probes: TtlProbes) -> tuple[Segment, bool | None]
 def is_translated(trace: Trace) -> bool:
     """Return whether the TTL probes show DNAT, as for a LoadBalancer or a NodePort.
 
-    A packet does not expire at its destination. After DNAT, however, every ICMP error has the original destination as
-    its sender, so that it shows no place. The controls have other ports, and may take another path.
+    The sign is a "time exceeded" error from the target's address: a packet does not expire at its destination, but DNAT
+    gives every ICMP error that sender. The errors then locate no hop. Neither do those of the control probes, which
+    have other ports and may take another path.
     """
     expired = (probe for probe in trace.ttl.requests if probe.expired and not probe.by_option) if trace.ttl else ()
     return any(probe.role is ProbeRole.FLOW and probe.sender == trace.flow.target_address for probe in expired)
@@ -104,7 +105,10 @@ def _ends_half_open_connection(reply: Segment) -> bool:
 
 
 def usable_probes(probes: Sequence[TtlProbe]) -> tuple[TtlProbe, ...]:
-    """Return the TTL probes to evaluate. For a hop that answered only probes with the IP option, those are used."""
+    """Return the TTL probes to evaluate: normally those that count hops by TTL, not by IP timestamp option.
+
+    For a hop that answered only probes with the option, those are used instead, if both kinds are lost alike.
+    """
     by_ttl = [probe for probe in probes if not probe.by_option]
     by_option = [probe for probe in probes if probe.by_option]
     if not _are_treated_alike(by_ttl, by_option):
@@ -119,9 +123,9 @@ def _answering_hops(probes: Sequence[TtlProbe]) -> set[int]:
 
 
 def _are_treated_alike(plain: Sequence[TtlProbe], by_option: Sequence[TtlProbe]) -> bool:
-    """Return whether probes with the IP option are lost like plain ones, neither less nor more.
+    """Return whether probes with the IP timestamp option are lost like plain probes, neither less nor more.
 
-    It moves the ports within the packet, so a filter that reads them at a fixed offset misses these probes.
+    They may not be: the option shifts the ports in the packet, so a filter that reads them at a fixed offset misses.
     """
     flow, flow_with_option = _full_path(plain, ProbeRole.FLOW), _full_path(by_option, ProbeRole.FLOW)
     if min(len(flow), len(flow_with_option)) < MIN_EVIDENCE:
@@ -235,8 +239,8 @@ class _Direction:
     def _rejection(self) -> Segment | None:
         """Return the hop that rejected the flow with ICMP "destination unreachable"; None if none is known to.
 
-        A route that rejects packets does so for all protocols, but its errors are rate limited and may all go to the
-        controls. Their errors therefore count too, unless a control was delivered.
+        Errors for the control probes count too, unless a control probe was delivered. A route that rejects packets does
+        so for all protocols, but its errors are rate limited, and the control probes may receive them all.
         """
         candidates = list(self._flow)
         controls = _full_path(self._controls, ProbeRole.CONTROL)
@@ -250,8 +254,8 @@ class _Direction:
     def _may_be_from_route(self, error: TtlProbe) -> bool:
         """Return whether a route, and not a filter, may have sent an ICMP error.
 
-        Both can send the code of a `prohibit` route. It came from a filter if a probe has expired at the same node,
-        because such a route rejects a packet before its TTL is checked.
+        A filter can send the same code as a `prohibit` route. That code came from a filter if another probe's TTL ran
+        out at the same node, because such a route rejects a packet before its TTL is checked.
         """
         if error.icmp is None:
             return False
@@ -312,7 +316,7 @@ class _Direction:
     def _receiver_admits_such_traffic(self) -> bool:
         """Return whether the receiving node accepts the sender's control probes, and this flow from another sender.
 
-        A node can drop a packet before it routes it, and then sends no error. That is ruled out if it admits both.
+        If so, the node is taken not to drop the flow before routing it, which would cause no ICMP error.
         """
         return self._reach_receiver(self._controls, self._avoid_loss) and self._reach_receiver(self._peer, _all_pass)
 
@@ -325,7 +329,7 @@ class _Direction:
         return test([probe for probe in probes if probe.ttl == FULL_TTL], reaches)
 
     def _avoid_loss(self, probes: Sequence[TtlProbe], is_answered: _Test) -> bool:
-        """Return whether enough of these probes were answered to rule out that they pass where the flow is lost."""
+        """Return whether these probes were answered too often to be subject to the same packet loss as the flow."""
         answered = sum(map(is_answered, probes))
         if self._rate == 1:
             return answered > 0
@@ -343,9 +347,9 @@ def _all_pass(probes: Sequence[TtlProbe], is_answered: _Test) -> bool:
 
 
 def _flow_is_unanswered(probes: Sequence[TtlProbe]) -> bool:
-    """Return whether the flow's probes with one TTL were stopped, although later probes with that TTL expired.
+    """Return whether the flow's probes with one TTL were dropped or reset, while later probes got "time exceeded".
 
-    The later errors show that the hop answers, and that its rate limit had not been reached.
+    The later errors show that the hop does answer, and that its ICMP rate limit had not been reached.
     """
     answers = [index for index, probe in enumerate(probes) if probe.expired]
     if len(answers) < MIN_EVIDENCE:

@@ -173,5 +173,8 @@ def _report_crash(error: Exception) -> None:
 
 
 def _own_arguments(arguments: list[str]) -> list[str]:
-    """Return the arguments up to `watch`. The user's command after it can hold credentials, and `--` is optional."""
+    """Return meshproof's arguments without any that follow `watch`, since the user's command can hold credentials.
+
+    The cut is not made at `--`, because that separator is optional.
+    """
     return arguments[: arguments.index("watch") + 1] if "watch" in arguments else arguments

@@ -24,9 +24,9 @@ class WatchedCommand:
 
     @contextmanager
     def handling_signals(self) -> Iterator[None]:
-        """Handle termination signals in the block: pass them to the command, or before `start` interrupt once.
+        """Handle termination signals during the block, by passing the first to the command and killing it on a second.
 
-        No later signal raises KeyboardInterrupt, so none can abort the cleanup.
+        Before `start`, the first signal raises KeyboardInterrupt instead. No later one does, so none aborts cleanup.
         """
         numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
         handled = [
@@ -51,7 +51,10 @@ class WatchedCommand:
         return self._process.poll() is not None if self._process else self.interrupted
 
     def wait(self) -> int:
-        """Wait for the command and return its exit code; 0 without one. A failure of meshproof must not abort it."""
+        """Wait for the command to exit and return its exit code; 0 if there is no command.
+
+        The command is never ended early here, because a failure of meshproof must not abort it.
+        """
         return self._process.wait() if self._process else 0
 
     def _handle(self, number: int, _frame: object) -> None:

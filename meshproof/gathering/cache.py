@@ -286,7 +286,7 @@ class Prefetch:
         return self._repeater.is_pending_retry(failure, self._observation(failure, names))
 
     def _observation(self, failure: Failure, names: Collection[str]) -> Observation:
-        """Return when the facts of a failed check were gathered, and what they depend on."""
+        """Return the period in which a failed check's facts were gathered, and which cluster changes affect them."""
         joined = combine(self._observations[name] for name in names)
         # A gap can stem from an earlier family or from the probe pods, and the idle connections are open throughout.
         if failure.violation is None or failure.violation.gaps or "idle" in names:

@@ -106,7 +106,12 @@ def read_status(clusters: Clusters, probe_set: ProbeSet, *, with_placement: bool
 
 
 class _Absence(NamedTuple):
-    """Why a database member does not serve. `is_lasting`: it is no restart. `is_down`: the network is not the cause."""
+    """Why a database member does not serve.
+
+    Attributes:
+        is_lasting: the absence is not just a restart, so waiting is futile.
+        is_down: the member itself is down; the network is not the cause.
+    """
 
     text: str
     is_lasting: bool = True
@@ -215,7 +220,7 @@ def _may_be_restart(problem: Problem, run_start: datetime) -> bool:
 
 
 def _has_dead_path(clusters: Clusters, probe_set: ProbeSet, dead_paths: NodePaths) -> bool:
-    """Return whether `dead_paths` has a path to a database pod's node from another one or from a client pod's."""
+    """Return whether `dead_paths` has a path to a database pod's node, from a database or client pod's node."""
     if not dead_paths:
         return False
     plan = database_of(clusters.fleet.plan)

@@ -30,9 +30,9 @@ _BLOCKED = frozenset({ProbeOutcome.DROPPED, ProbeOutcome.PROHIBITED, ProbeOutcom
 def resolve_probe_traffic(clusters: Clusters, probe_set: ProbeSet) -> Fleet:
     """Test whether a firewall blocks probes between regions; return the fleet with `underlay.probe_traffic` to match.
 
-    The fleet is marked as `firewalled` if a firewall is found and the environment file leaves `probe_traffic` unset. A
-    declared firewall counts only if anything passes it. In any doubt, the checks send their probes and report the lost
-    ones. DNS has its own checks either way.
+    The fleet is marked as `firewalled` if a firewall is found and the environment file leaves `probe_traffic` unset.
+    `probe_traffic: false` in the file is kept only if some traffic passes between the regions. In any doubt, the checks
+    send their probes and report the lost ones. DNS has its own checks either way.
     """
     fleet, plan = clusters.fleet, clusters.fleet.plan
     if plan.cni is not Cni.NATIVE or Capability.PROBE_PODS not in fleet.effective_capabilities:
@@ -74,8 +74,8 @@ def _reaches_another_region(clusters: Clusters, probe_set: ProbeSet, region: str
 def _does_database_respond(clusters: Clusters, probe_set: ProbeSet, source: str) -> bool:
     """Return whether a database pod in another region accepts or refuses a TCP connection from `source`.
 
-    The database's checks judge a refusal.
-    If clients must stay in their region, the checks of that policy send the database's own traffic instead.
+    A refusal counts because it shows a working path; the database's checks judge it. The result is also True if policy
+    keeps clients in their region, because the checks of that policy send the database's own traffic instead.
     """
     if Capability.DATABASE_WORKLOAD not in clusters.fleet.effective_capabilities:
         return False

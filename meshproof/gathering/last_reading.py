@@ -38,7 +38,11 @@ def latest_reading(run: Run, plan: Plan) -> DatabaseReading | None:
 
 
 def with_losses(reading: DatabaseReading, unreachable: tuple[UnreachableCluster, ...]) -> DatabaseReading:
-    """Return a database reading with the unreachable clusters; without its status if a region in it was lost since."""
+    """Return a copy of a database reading that lists the `unreachable` clusters.
+
+    If a region that answered in the reading has been lost since, the database status is outdated. The copy then has
+    `database` set to None, and a `failure` that says so.
+    """
     listing = replace(reading.listing, unreachable=unreachable)
     if reading.database is None:
         return replace(reading, listing=listing)

@@ -56,7 +56,10 @@ def leftover_objects(events: Sequence[ResourceEvent], clusters: Clusters) -> Ite
 
 
 def _remedy(resource: KubeResource) -> str:
-    """Return how to remove a leftover object. Deleting the Lease would lose the rollbacks that it records."""
+    """Return the command that removes a leftover object: `kubectl delete`, or `meshproof heal` for the Lease.
+
+    Deleting the outage Lease directly would lose the rollbacks that it records.
+    """
     return "run `meshproof heal FILE`" if resource.path == lease.PATH else "use `kubectl delete`"
 
 

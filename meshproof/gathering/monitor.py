@@ -82,9 +82,9 @@ class ChangeTracker:
         return list(filter(None, [*map(self._discount_lost_node, self._changes), self._disconnection]))
 
     def _discount_lost_node(self, change: ClusterChange) -> ClusterChange | None:
-        """Shorten an unfinished change on a node that was down at setup; None if the mesh or database needs it.
+        """Return a change, shortened if it is unfinished and on a node that has been down since the run's setup.
 
-        Without a needed node, no retry can pass, so its change is not waited for.
+        If the mesh or database needs that node, return None instead: no retry could pass, so none should wait for it.
         """
         if change.completed or change.node not in self.lost_in_setup or change.node in self._recovered:
             return change
@@ -126,10 +126,10 @@ class ChangeTracker:
             self._place(kind, item)
 
     def _follows_from_down_node(self, event: Event | None, pod: KubeObject) -> bool:
-        """Return whether a pod is on a node that was down from the start, or replaces a pod evicted from one.
+        """Return whether a pod is on a node that was down from the start, or replaces a pod evicted from such a node.
 
-        It also counts these evictions. If the mesh and the database do not need the node, a replacement remains a
-        change: its start must not fail a run that can pass.
+        The call also counts evictions, to recognize their replacements, but only from nodes that the mesh or database
+        needs. Other replacements stay ordinary changes, so that their start cannot fail a run that could pass.
         """
         node, controller = pod["spec"].get("nodeName"), (pod["metadata"]["namespace"], *controller_of(pod))
         if node in self._down_nodes and node not in self._recovered:
@@ -188,7 +188,10 @@ class ChangeTracker:
             self._changes[index] = replace(change, node=node, node_only=node_only, services_only=services_only)
 
     def _follow_blocks(self, pod: KubeObject, now: datetime) -> None:
-        """Record a pod's new IPAM block as a change. It alters every node's routes, which are not read at once."""
+        """Record the first use of a pod's IPAM block as a cluster change.
+
+        A new block alters every node's routes, so routing tables that were read at different times may disagree.
+        """
         block = lifecycle.block_of(pod, self._plan, self._region)
         if block is None or block in self._blocks:
             return
@@ -247,7 +250,7 @@ class ChangeTracker:
         return event is Event.CREATED or self._log.is_own_deletion(path)
 
     def _is_crash(self, event: Event, pod: KubeObject) -> bool:
-        """Return whether an event is a pod crash that the checks report, and so must not excuse its own effects."""
+        """Return whether an event is a pod crash that the checks report. Such a crash must not justify a retry."""
         return event is Event.RESTARTED and any(last_crashes(pod)) and bool(purpose_of(pod, self._plan, self._region))
 
     def _begin(self, subject: str, event: Event, dependency: Dependency, now: datetime, deadline: datetime) -> None:
@@ -296,7 +299,7 @@ class ChangeMonitor:
     def end_setup(self, probe_set: ProbeSet) -> None:
         """Record which nodes without a probe pod are down after the setup, so that retries do not wait for them.
 
-        Kubernetes may have noticed that only during the setup, or not yet.
+        Kubernetes may have marked such a node as not Ready only during the setup, or may still show it as Ready.
         """
         lost: dict[ClusterView, Mapping[str, str]] = {}
         for region in {node.region for node in probe_set.unprobed}:

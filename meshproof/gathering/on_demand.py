@@ -24,10 +24,10 @@ lazy from meshproof.probes.database.cockroachdb.adapter import CockroachDB
 
 
 def journal_probes(fleet: Fleet, run: str, *, heal_earlier: bool = True) -> Journal:
-    """Delete the probe pods of killed runs, and return a new journal by which this run's can be deleted later.
+    """Delete the probe pods of killed runs, and return a new journal for deleting this run's probe pods later.
 
     Errors are ignored: probe pods also expire, and a run must work with a read-only home directory.
-    Inside a run, turn `heal_earlier` off: its own journal has no other live owner either.
+    Inside a run, turn `heal_earlier` off, or the run's own journal would be taken for that of a killed run.
     """
     for earlier, handle in product(run_journals(fleet) if heal_earlier else (), fleet.reachable):
         with ignore_errors("deleting the probe pods of a killed run", OutageError):

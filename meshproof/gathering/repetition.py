@@ -38,7 +38,10 @@ POLL_INTERVAL = timedelta(milliseconds=250)
 
 @dataclass(frozen=True)
 class Failure:
-    """The result of a violated or inconclusive check, by its pytest node id. `violation` omits what is waived."""
+    """The result of a violated or inconclusive check.
+
+    `check` is the check's pytest node id. `violation` is its verdict without the waived findings, if it has one.
+    """
 
     check: str
     observed: str

@@ -102,7 +102,7 @@ class Recording:
     def probe_denial(self, run: Run, fleet: Fleet) -> str:
         """Describe the recorded network policy that denied the database clients, with the remedy; or return "".
 
-        It applies only if the clients were configured in another namespace.
+        It is reported only if the role `client` names no namespace, and the policy admits clients from another one.
         """
         return self._client_denial
 
@@ -119,7 +119,10 @@ class Recording:
         """Do nothing: a recording is static."""
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
-        """Raise RequirementInconclusive for an unrecorded fact family; for one that covers the run, return it empty."""
+        """Raise RequirementInconclusive, because the recording lacks this fact family.
+
+        A family that holds the history of the run (`covers_run`), such as crashes, is returned empty instead.
+        """
         if families()[family].covers_run:
             return families()[family].kind()
         raise RequirementInconclusive(f"the recording {self._folder} has no {family} facts", GapReason.UNRECORDED)

@@ -18,9 +18,10 @@ _CONFLICTS_WITH = {NetworkUse.BULK: NetworkUse.QUIET, NetworkUse.QUIET: NetworkU
 
 @contextmanager
 def reserve_network(run: Run, use: NetworkUse) -> Iterator[None]:
-    """Reserve the network for bulk traffic or quiet measurements during the block, waiting for the other kind.
+    """Reserve the network during the block, either for bulk traffic or for measurements that need a quiet network.
 
-    The holder must not wait for facts, because their observer may be waiting for it.
+    It first waits until the other kind of use has ended. The block must not wait for facts: their observer may be
+    waiting for this reservation, which would deadlock.
     """
     with ExitStack() as reservation:
         while use and (busy := _try_to_reserve(run, use, reservation)):

@@ -58,7 +58,10 @@ MAX_CRASHES = 1
 
 @dataclass(frozen=True)
 class Poll:
-    """One poll of the database from all regions. It omits queries of `unobserved` ones, whose probe pod failed."""
+    """One poll of the database from all regions.
+
+    `unobserved` names the regions whose probe pod failed. Their queries are left out of `samples`.
+    """
 
     samples: Samples
     unobserved: frozenset[str] = frozenset()
@@ -307,9 +310,9 @@ class DatabaseWatch:
     def start(self, fleet: Fleet, probe_set: Callable[[], ProbeSet], first_pods: Sequence[PodSample]) -> None:
         """Start polling the database, unless there is none or the run only reads. `probe_set` returns the probe pods.
 
-        Waits for the first poll, so that the effects of the run's probes are not taken for the baseline. One that takes
-        longer than `POLL_INTERVAL` has met a database or a network that was slow already. So will one that asks a
-        member on a node that is down, which is therefore not waited for.
+        Waits for the first poll, so that the effects of the run's probes are not taken for the baseline. The wait ends
+        after `POLL_INTERVAL`, because a slower poll means that the database or network was slow already. It ends at
+        once if a database member is on a node that is down, because that slows the poll too.
         """
         self._first_pods = first_pods
         if {Capability.DATABASE_WORKLOAD, Capability.PROBE_PODS} <= fleet.effective_capabilities:

@@ -47,8 +47,8 @@ class ViolatedCheck:
     def first_family_of(self, candidates: Iterable[str]) -> str:
         """Return the first fact family in `candidates` that the check read; "" if it read none.
 
-        Only that family's failures count for it. Many checks also read the reachability matrix, but only to rule out
-        a partition.
+        Only the failed flows in that family are traced for this check. Many checks also read the reachability matrix,
+        but only to rule out a partition.
         """
         return next((family for family in candidates if family in self.families), "")
 
@@ -62,8 +62,8 @@ def start_tracing(
 ) -> Callable[[], None]:
     """Start tracing some of the checks' failed flows in a thread, and return the function that ends the tracing.
 
-    That function waits until `TIME_LIMIT` after the start, and writes the traces that have finished. If any has not, it
-    cancels `clusters`, so it must follow all their other uses. It raises OSError.
+    That function waits until `TIME_LIMIT` after the start, writes the finished traces, and may raise OSError. If a
+    trace is unfinished, it cancels `clusters`, so call it only when nothing else needs `clusters` any more.
     """
     tracing = _Tracing(run, clusters, probe_set, checks)
     thread = threading.Thread(target=tracing.run, name=TRACES, daemon=True)

@@ -36,9 +36,9 @@ RETRY_INTERVAL = timedelta(milliseconds=500)
 
 
 class Contact:
-    """Tries to reach an API server in a thread, until it is closed.
+    """Tries repeatedly to reach an API server in a thread, until the server responds or `close` is called.
 
-    A denial or a TLS error is a response too. An error of the server is none: without etcd, it has no other answer.
+    A denied request or a TLS error counts as a response. HTTP 5xx does not: a server without etcd answers nothing else.
     """
 
     def __init__(self, handle: ClusterHandle) -> None:

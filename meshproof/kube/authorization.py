@@ -15,7 +15,10 @@ _DENIAL = re.compile(
 
 
 def review_of_denial(message: str) -> KubeObject | None:
-    """Return the SelfSubjectAccessReview for what a 403 has denied; None if it is not the authorizer's."""
+    """Return the SelfSubjectAccessReview that asks about the access which a 403's `message` says was denied.
+
+    The result is None if the message is not from the API server's authorizer.
+    """
     if not (denial := _DENIAL.search(message)):
         return None
     attributes = {key: value for key, value in denial.groupdict().items() if value}

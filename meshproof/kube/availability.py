@@ -43,7 +43,7 @@ class Part(Enum):
 def find_down(cluster: Cluster, plan: Plan, part: Part) -> list[Down]:
     """Return the unready pods, and the workloads without pods, of a cluster's CNI, kube-proxy, DNS or database.
 
-    What cannot be read is left out. The result explains failures, and no requirement is met because it is empty.
+    What cannot be read is left out. So the result only explains failures: an empty one never proves a requirement.
     """
     with ignore_errors(f"looking for pods that are down in {cluster.region}", ApiError):
         # A controller replaces an evicted pod, which then stays until it is garbage collected.

@@ -482,7 +482,10 @@ class Cluster:
             return stream
 
     def _send_keepalives(self, stop: threading.Event) -> None:
-        """Keep the persistent exec streams open until `stop`. A new one would cost another copy of the agent."""
+        """Send keepalives on the persistent exec streams until `stop` is set.
+
+        A stream that closed would have to be reopened, and the agent's code sent to the pod again.
+        """
         while not stop.wait(KEEPALIVE_INTERVAL.total_seconds()):
             for stream in list(self._streams.values()):
                 stream.keep_alive()

@@ -179,7 +179,9 @@ def kubeconfig_flag(path: str) -> str:
 
 
 def read_kubeconfig(path: str | Path) -> Kubeconfig:
-    """Read a kubeconfig file, or merge a list as in `$KUBECONFIG`: missing ones are skipped, a name's first entry wins.
+    """Read a kubeconfig file, or merge a list of files as in `$KUBECONFIG`.
+
+    Missing files are skipped. If several files define the same name, the first wins.
 
     Raises:
         KubeconfigError: the message continues a sentence that begins with the path.

@@ -91,7 +91,7 @@ class ExecStream:
     def receive(self, deadline: float) -> bytes:
         """Read a frame, and any that TLS has buffered; return the new stdout. Raises ExecFailed or DeadlineExceeded.
 
-        A selector does not report the buffered frames.
+        The buffered frames must be read now, because `select` does not report the socket as readable for them.
         """
         channels, offset = {STDOUT: self.stdout, STDERR: self._stderr, STATUS: self._status}, len(self.stdout)
         while True:
@@ -125,7 +125,10 @@ class ExecStream:
 
 
 def describe_command(command: Sequence[str]) -> str:
-    """Return a command on one line, for the log. A long one keeps its end: scripts begin with shared functions."""
+    """Return a command on one line for the log, shortened in the middle if it is long.
+
+    The end is kept because scripts differ there: they begin with the same helper functions.
+    """
     line = " ".join(redact(" ".join(command)).split())
     return f"`{line}`" if len(line) <= 160 else f"`{line[:30]} ... {line[-125:]}`"
 

@@ -57,7 +57,10 @@ def _with_value(variable: KubeObject, maps: Mapping[str, Mapping[str, str]]) -> 
 
 
 def _imported(sources: Iterable[KubeObject], maps: Mapping[str, Mapping[str, str]]) -> list[KubeObject]:
-    """Convert `envFrom` to items of `env`. A source that was not read may override those before it."""
+    """Convert a container's `envFrom` sources to `env` items, using the data of the ConfigMaps in `maps`.
+
+    A source that is not in `maps` could override earlier variables with its prefix, so these are left out.
+    """
     variables: list[KubeObject] = []
     for source in sources:
         prefix = source.get("prefix", "")

@@ -2,9 +2,9 @@
 
 
 def _kernel_has(module: str, symbol: str) -> str:
-    """Return a shell condition that holds if a kernel module is loaded or built in, or none can be loaded.
+    """Return a shell condition that is true if a kernel module is loaded or built in, or modules are unsupported.
 
-    Built-in code without parameters has no folder in /sys/module, but its symbols are listed.
+    Built-in code without parameters has no folder in /sys/module, so `symbol` is looked up in /proc/kallsyms too.
     """
     cannot_load = "[ ! -e /proc/modules ]"
     return f"{{ {cannot_load} || [ -d /sys/module/{module} ] || grep -qsw {symbol} /proc/kallsyms; }}"

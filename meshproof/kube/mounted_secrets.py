@@ -31,10 +31,12 @@ def required_secrets(pods: Iterable[KubeObject]) -> tuple[str, ...]:
 def require_secrets(
     cluster: Cluster, database: DatabasePlan, pods: Iterable[KubeObject], ca_file: str | None
 ) -> Iterator[Established]:
-    """Verify that the pods' Secrets exist, with node certificates valid under any `ca_file`; yield a line for each.
+    """Verify that the Secrets which the pods mount exist, and yield an `Established` precondition for each.
+
+    If `ca_file` is given, the node certificates in the Secrets must be valid under that CA.
 
     Raises:
-        PreconditionError: that is false or unknown.
+        PreconditionError: a Secret is absent, empty or unreadable, or a node certificate is invalid.
         ApiError: a request failed.
     """
     namespace = database.namespace(cluster.region)
@@ -55,7 +57,10 @@ def require_secrets(
 
 
 def _read_entries(cluster: Cluster, namespace: str, name: str) -> dict[str, str]:
-    """Return a Secret's data, or raise PreconditionError. It is listed by name, which both RBAC rules permit."""
+    """Return a Secret's data. Raises PreconditionError if the Secret is absent or may not be read.
+
+    It uses a list request filtered by name, which RBAC allows whether it grants `list` on all Secrets or on this one.
+    """
     with suppress_status(HTTPStatus.FORBIDDEN):
         for secret in cluster.items(f"/api/v1/namespaces/{namespace}/secrets", fieldSelector=f"metadata.name={name}"):
             if secret["metadata"]["name"] == name:
@@ -69,7 +74,10 @@ def _read_entries(cluster: Cluster, namespace: str, name: str) -> dict[str, str]
 
 
 def _certificate_problem(stem: str, entries: dict[str, str], ca_file: Path) -> str:
-    """Say what is wrong with STEM.crt, or return "". Entries are PEM in base64. Raises ValueError if malformed."""
+    """Say what is wrong with the certificate STEM.crt in a Secret's data `entries`; "" if nothing is.
+
+    The entries are PEM in base64. Raises ValueError if one is malformed.
+    """
     leaf, *issuers = x509.load_pem_x509_certificates(b64decode(entries[f"{stem}.crt"]))
     own_cas = x509.load_pem_x509_certificates(b64decode(entries["ca.crt"])) if entries.get("ca.crt") else []
     running_cas = x509.load_pem_x509_certificates(ca_file.read_bytes())

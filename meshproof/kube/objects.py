@@ -102,5 +102,8 @@ def _project(value: Any, fields: Mapping[str, Any] | None) -> Any:
 
 @lru_cache(maxsize=1024)
 def _shared(text: str) -> Any:
-    """Parse JSON to one shared object per text: the replicas of a workload differ in little but name and address."""
+    """Parse JSON, and return the same cached object for the same text.
+
+    This saves memory, because the pods of a workload differ in little but name and address.
+    """
     return json.loads(text)

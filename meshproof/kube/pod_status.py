@@ -74,7 +74,10 @@ def pod_problem(pod: KubeObject, events: Sequence[KubeObject] = ()) -> Problem |
 
 
 def workload_problem(workload: KubeObject, events: Sequence[KubeObject]) -> Problem:
-    """Return why a Deployment, DaemonSet or StatefulSet has no pods. Kubernetes does not record when it was scaled."""
+    """Return why a Deployment, DaemonSet or StatefulSet has no pods.
+
+    If it was scaled to zero, the problem has no `since`, because Kubernetes does not record that time.
+    """
     if workload["spec"].get("replicas") == 0:
         return Problem(State.ZERO_REPLICAS)
     if failure := _condition(workload, "ReplicaFailure") or last_event(workload, events, ["FailedCreate"]):
@@ -94,7 +97,7 @@ def problem_of(state: State, source: KubeObject) -> Problem:
 def last_event(item: KubeObject, events: Sequence[KubeObject], reasons: Collection[str]) -> KubeObject:
     """Return an object's latest event with one of the `reasons` since it became unready; {} if there is none.
 
-    A predecessor of the object has another UID.
+    Events are matched by UID, which excludes those of an earlier object with the same name.
     """
     own = [event for event in events if event["involvedObject"].get("uid") == item["metadata"].get("uid")]
     earliest = datetime.fromisoformat(_unready_since(item) or _EPOCH) - CLOCK_TOLERANCE
@@ -112,7 +115,10 @@ def _last_seen(event: KubeObject) -> datetime:
 
 
 def _names_other_secret(event: KubeObject, pod: KubeObject) -> bool:
-    """Return whether an event is about a missing Secret that the pod does not mount. The kubelet reports none such."""
+    """Return whether an event is about a missing Secret that the pod does not mount.
+
+    Such an event cannot come from the kubelet.
+    """
     match = MISSING_SECRET.search(event.get("message") or "")
     if match is None:
         return False

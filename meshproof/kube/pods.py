@@ -58,7 +58,10 @@ def has_terminated(pod: KubeObject) -> bool:
 
 
 def with_settings(pod: KubeObject, settings: PodSettings) -> KubeObject:
-    """Return a Pod or pod template with the settings and the sidecar opt-outs. Its own labels take precedence."""
+    """Return a copy of a Pod or pod template with `settings` applied and sidecar injection turned off.
+
+    The pod's own labels take precedence over the added ones.
+    """
     metadata, spec = dict(pod["metadata"]), dict(pod["spec"])
     metadata["labels"] = dict(settings.labels) | NO_SIDECAR_LABELS | metadata.get("labels", {})
     metadata["annotations"] = NO_SIDECAR_ANNOTATIONS | SAFE_TO_EVICT | metadata.get("annotations", {})
@@ -89,7 +92,10 @@ def dry_run_pod(cluster: Cluster, namespace: str, template: KubeObject) -> KubeO
 
 @contextmanager
 def explained_refusal(pod: KubeObject) -> Iterator[None]:
-    """Convert the ApiError of a refused Pod to AdmissionError. Only the message distinguishes it from RBAC's 403."""
+    """Convert an ApiError in the block to AdmissionError, if admission control refused the Pod.
+
+    The refusal is recognized by its message, because an RBAC denial has the status 403 too.
+    """
     try:
         yield
     except ApiError as error:
@@ -104,7 +110,10 @@ def explained_refusal(pod: KubeObject) -> Iterator[None]:
 
 
 def pull_failure(pod: KubeObject, key: str = "probes.image") -> str:
-    """Explain a failed pull of the image that `key` sets; "" if there is none, or if a retry is likely to succeed."""
+    """Return why a pod cannot pull its image, with advice; "" if no pull failed or a retry is likely to succeed.
+
+    `key` is the key of the environment file that sets the image.
+    """
     status = pod.get("status", {})
     for container in (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())):
         waiting = (container.get("state") or {}).get("waiting") or {}

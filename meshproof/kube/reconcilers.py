@@ -33,7 +33,7 @@ _SUSPEND = {
 def require_no_reconciler(
     subject: str, workload: KubeObject, *, suspended: Collection[str], operator_paused: bool
 ) -> Established:
-    """Verify that no tool, such as Argo CD, would revert the scaling of a workload; return a line on its managers.
+    """Verify that no tool, such as Argo CD, would revert the scaling of a workload; return who manages it.
 
     Args:
         subject: the workload's name in messages.

@@ -33,7 +33,7 @@ def require_recreation(
     """Verify that deleted database pods would return unchanged and with their data; return what was verified.
 
     `scale_down` says that the outage scales the StatefulSets to zero.
-    An operator's template is not compared with its pods, because no standard field holds their revision.
+    Pods that an operator controls are not compared with their template, because no standard field holds their revision.
     """
     stateful_sets = cluster.items(f"/apis/apps/v1/namespaces/{database.namespace(cluster.region)}/statefulsets")
     nodes = cluster.items("/api/v1/nodes")

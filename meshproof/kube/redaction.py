@@ -88,7 +88,8 @@ _registered: set[str] = set()
 def register(secret: str) -> str:
     """Remember a secret so that `redact` masks it from now on in this process, and return it unchanged.
 
-    A value that could be an ordinary word is masked by syntax only: the password "cockroach" is also a program's name.
+    A value that could be an ordinary word, such as "cockroach", is not remembered. It is masked only where the
+    surrounding text, such as `password=`, shows it to be a credential.
     """
     for line in map(str.strip, secret.splitlines()):
         if not _ORDINARY_WORD.fullmatch(line) and not line.startswith("-----"):
@@ -122,7 +123,7 @@ def redact(text: str) -> str:
 def redact_log(text: str) -> str:
     """Mask credentials in log text: as `redact` does, and also the values of fields that are named like secrets.
 
-    Facts are not masked by such names, because there they can be label keys.
+    This rule is for logs only, because in facts such a field name can be a harmless label key.
     """
     text = redact(text)
     for pattern in _LOG_PATTERNS:

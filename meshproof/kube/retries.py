@@ -28,7 +28,8 @@ class RequestPolicy:
 
     Attributes:
         timeout: the limit of one attempt, in addition to the time that a command needs for its work.
-        deadline: the `time.monotonic` at which the run has to end. It then acts as `cancel`.
+        deadline: the `time.monotonic` at which the run has to end. From then on, the policy behaves as after
+            `cancel`.
         retries: how many attempts were repetitions.
     """
 

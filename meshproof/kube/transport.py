@@ -208,7 +208,10 @@ class Transport:
         return client
 
     def _kubeconfig(self, credential: Credential) -> dict[str, Any]:
-        """Return a kubeconfig with the context "only" and everything inline. The loader rejects empty values."""
+        """Return a kubeconfig with one context, named "only", and with the CA and the credential inline.
+
+        Empty values are omitted, because the Kubernetes client's loader rejects them.
+        """
         key_pair = _base64(credential.key_pair)
         user = {"token": credential.token, "client-certificate-data": key_pair, "client-key-data": key_pair}
         login = dict(zip(("username", "password"), map(_as_utf8, credential.login or ()), strict=False))

@@ -27,7 +27,7 @@ class Kubectl:
 
 @dataclass(frozen=True)
 class Precondition:
-    """A read-only command, and the `output` that it must print for a script to make any change."""
+    """A read-only command in a fix's script. The script changes nothing unless the command prints `output`."""
 
     command: Kubectl
     output: str
@@ -60,7 +60,7 @@ class MeshConnect:
 
 @dataclass(frozen=True)
 class RunCronJob:
-    """A Job from a CronJob, if that exists, and the wait for its completion."""
+    """A command of a fix that creates a Job from a CronJob, if the CronJob exists, and waits for completion."""
 
     region: str
     namespace: str
@@ -71,7 +71,7 @@ Command = Kubectl | Precondition | CiliumUpgrade | MeshConnect | RunCronJob
 
 
 class FixKind(str, Enum):
-    """The changes that a report can advise. Each has a trial in tests/cases/fixes, or else a `source`."""
+    """The kinds of fix that a report can advise. Each has a test in tests/cases/fixes, or else a `source` URL."""
 
     AS_NUMBER = "as-number"
     PEER_AS_NUMBER = "peer-as-number"
@@ -105,7 +105,7 @@ class FixKind(str, Enum):
 
     @property
     def source(self) -> str:
-        """The URL of the vendor's instructions for a change that no lab can try; "" for one that has a trial."""
+        """The URL of the vendor's instructions for a fix that no lab can test; "" for a fix that is tested."""
         page = _COCKROACHDB_PAGES.get(self)
         return f"https://www.cockroachlabs.com/docs/stable/{page}" if page else ""
 
@@ -140,12 +140,12 @@ _COCKROACHDB_PAGES = {
 
 @dataclass(frozen=True)
 class Fix:
-    """A change to an object that the facts prove to be missing or wrong. A probe without an answer is no such proof.
+    """An advised change to an object that the facts prove to be missing or wrong. An unanswered probe is no proof.
 
     Attributes:
         text: the whole change, in full sentences.
-        commands: what performs that change and no other. Each creates what is absent, or fails if its object has
-            changed since it was read. There are none if the facts do not suffice for that.
+        commands: the commands that make exactly this change. Each creates an absent object, or fails if its object has
+            changed since it was read. Empty if the facts do not suffice to build such commands.
     """
 
     kind: FixKind
@@ -155,11 +155,11 @@ class Fix:
 
 @dataclass(frozen=True)
 class NextCheck:
-    """What to look at, where the facts leave several causes or several ways to fix one. It changes nothing.
+    """Advice on what to inspect, when the facts allow several causes or several fixes. It changes nothing.
 
     Attributes:
-        text: the candidates, in full sentences.
-        command: what tells them apart, in place of the requirement's `confirm`.
+        text: the possible causes or fixes, in full sentences.
+        command: a command that helps to choose among them. It replaces the requirement's `confirm` command.
 
     Raises:
         ValueError: the command is not read-only.

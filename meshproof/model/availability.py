@@ -12,7 +12,7 @@ _QUOTES = str.maketrans('`"', "''")
 
 
 def quoted(text: str) -> str:
-    """Return text from a cluster in quotation marks, which it cannot close."""
+    """Put untrusted text from a cluster in quotation marks, and replace the quotation marks within it."""
     return f'"{text.translate(_QUOTES)}"'
 
 
@@ -22,7 +22,7 @@ def without_markup(text: str) -> str:
 
 
 class State(str, Enum):
-    """Why a node, a pod or a workload does not serve. A value completes a sentence about it."""
+    """Why a node, a pod or a workload is not working. Each value can follow the object's name: "has no pods"."""
 
     NODE_NOT_READY = "is not Ready"
     NODE_DOWN = "is on a node that is not Ready"
@@ -100,7 +100,7 @@ class Down:
         kind: "pod", "Deployment", "DaemonSet" or "StatefulSet".
         workload: the name of the pod's workload, or its own.
         node: the name of the pod's node, if it has one.
-        during_run: it may still have been in its Services when the run began.
+        during_run: it went down during the run, or so shortly before that its Services may still have used it.
     """
 
     region: str

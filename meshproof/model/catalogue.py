@@ -69,7 +69,7 @@ class Ground(str, Enum):
 
 
 class Component(str, Enum):
-    """What a requirement reports as down, if pods need it to start."""
+    """A component that pods need in order to start. Its failure can be the root cause if they do not."""
 
     NODE = "node"
     CNI = "cni"
@@ -139,7 +139,7 @@ class Requirement:
     direct_effects: frozenset[str] = frozenset()
 
     def advice_for(self, finding: Finding | None) -> Advice:
-        """Return a finding's own advice, or else a next check for its setting or for this requirement."""
+        """Return a finding's own advice; otherwise advice to check its `setting`, or this requirement's default."""
         if finding and finding.advice:
             return finding.advice
         if finding and finding.setting:
@@ -285,10 +285,11 @@ class Catalogue:
         return {entry.id: entry for entry in self.requirements}
 
     def with_controls(self, entry: Requirement, outcomes: Mapping[str, Outcome]) -> Requirement:
-        """Return the requirement without the higher-layer effects whose implied failure mode `outcomes` rule out.
+        """Return a copy of a requirement without the `higher_layer_effects` that the run's `outcomes` rule out.
 
-        A mode that the entry's `causes` name stays: the violation can concern traffic that the controls do not send.
-        A requirement that does not apply to the design is no effect either.
+        An implied failure mode is removed, with its symptoms, if its controls are met. A mode named directly in
+        `causes` is kept, because the violation can concern traffic that the controls do not send. Requirements that
+        do not apply to the design are removed too.
         """
         modes, reached = self.failure_modes, set(entry.causes)
         for name in reversed(list(modes)):  # each precedes those that it implies

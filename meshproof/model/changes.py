@@ -20,7 +20,7 @@ RESUME_TIME = timedelta(seconds=2)
 
 
 class Dependency(IntEnum):
-    """The objects on which an observation depends. Each member includes those before it."""
+    """The group of cluster objects whose changes can affect an observation. Each member includes those before it."""
 
     NETWORK = 1
     """Nodes, API servers, the pods of the CNI, and the probe pods."""
@@ -38,12 +38,13 @@ class ClusterChange:
 
     Attributes:
         description: such as "pod kube-system/coredns-1 was deleted".
-        end: when it was completed; otherwise the time from which it counts as stuck, which may be in the future.
-        crash_loop: a pod was Ready between two crashes. That explains no failure, but may hide one from a repetition.
+        end: when the change was completed; otherwise when it counts as stuck, which may be in the future.
+        crash_loop: a pod was Ready between two crashes. This does not explain a failed check, but can make the check
+            pass when it is repeated.
         node: the node of the object, if it has one.
         node_only: no path between other nodes depends on the object.
         services_only: it is a pod of kube-proxy, on which no packet to a pod's address depends.
-        tentative: it is withdrawn if it ends within `RESUME_TIME`.
+        tentative: a lost connection to the API server, which is no change if it is restored within `RESUME_TIME`.
     """
 
     region: str
@@ -59,7 +60,7 @@ class ClusterChange:
     services_only: bool = False
 
     def is_at(self, location: Location) -> bool:
-        """Return whether the changed object may be in a region or on a node of the location; True if it names none."""
+        """Return whether the changed object may be in a region or on a node of `location`; True if that is empty."""
         places = (*location.places, *location.targets)
         if not places:
             return True
@@ -69,7 +70,7 @@ class ClusterChange:
         return self.node in local_nodes or "" in local_nodes
 
     def is_on_path(self, location: Location) -> bool:
-        """Return whether traffic on the location's path may depend on the changed object; True if it is no path."""
+        """Return whether the change may affect traffic on the path in `location`; True if `location` is no path."""
         if not location.has_both_ends:
             return True
         to_pods = all(target.node or target.pod for target in location.targets)
@@ -108,7 +109,7 @@ class Observation:
 
 @dataclass(frozen=True)
 class DiscardedResult:
-    """What a check (by its pytest node id) observed while these changes took place."""
+    """A check's result that was discarded because the clusters changed meanwhile. `check` is the pytest node id."""
 
     check: str
     observed: str
@@ -142,7 +143,7 @@ class FinalViolation:
 def merge_violations(later: Verdict, earlier: Verdict) -> Verdict:
     """Return the `later` verdict plus the violations of the `earlier` one that it does not repeat.
 
-    The same place is not enough: a waiver may cover only the later subject.
+    Violations are compared by subject and not by location, because a waiver may cover the later subject only.
     """
     known = {(finding.subject, finding.advisory, finding.controls) for finding in later.violations}
     missing = [

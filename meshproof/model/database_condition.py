@@ -16,9 +16,9 @@ class DatabaseCondition:
 
     Attributes:
         problem: why the database is not known to be healthy, or "".
-        degraded: it gets no DDL, writes or full port scan, and its network gets no bulk transfers. A refused login or a
-            missing metric is a problem, but no degradation.
-        explained: something is down or unreachable, so no transfer is needed to find the cause.
+        degraded: the database is impaired, so the run sends no DDL, writes, full port scan or bulk transfers. A refused
+            login or a missing metric is a `problem`, but does not set this flag.
+        explained: something is down or unreachable, so no bulk transfer is needed to find the cause of `problem`.
         silent: the endpoints that did not answer, and are not waited for again.
     """
 

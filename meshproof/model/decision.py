@@ -42,7 +42,7 @@ class Context:
         waivers: all waivers of the environment file.
         today: the day (UTC) against which waivers expire.
         verdicts_of: returns the verdicts of the checks of a control, by its id.
-        lacks_opt_in: the check ran without optional access that it `may_need`.
+        lacks_opt_in: the check ran without optional access that its pytest marker `may_need` names.
     """
 
     requirement: Requirement
@@ -53,7 +53,7 @@ class Context:
 
 
 def decide(finding: Finding, context: Context, *, is_gap: bool) -> Decision:
-    """Return what a violation or gap means for the gate (waived, advisory, undecided, fails); the first rule wins."""
+    """Return what a violation or gap means for the gate: waived, advisory, undecided or fails, tried in this order."""
     advisory = Status.ADVISORY_GAP if is_gap else Status.ADVISORY
     if waivers := _waivers_for(finding, context, is_gap=is_gap):
         return Decision(Status.WAIVED, f"it is waived until {waivers[0].expiry} by {waivers[0].owner}")
@@ -138,10 +138,10 @@ def _met_controls_of(finding: Finding, context: Context, *, is_gap: bool) -> lis
 
 
 def _is_measured(location: Location, paths: Sequence[Location]) -> bool:
-    """Return whether the measured `paths` include the nodes of a location, in its direction and with its traffic.
+    """Return whether the `paths` that a control measured cover a finding's nodes, direction and traffic.
 
-    A control without paths has measured the regions as a whole, and so says nothing about one node or protocol.
-    A subject without a place may have lost it in an f-string, so no measurement is known to cover it.
+    Empty `paths` mean that whole regions were measured, which covers no finding about one node or protocol.
+    An empty `location` is never covered: formatting a subject as a plain string may have dropped its places.
     """
     ends = (*location.places, *location.targets)
     if not ends:
@@ -174,7 +174,7 @@ def _has_any(nodes: Collection[Place], places: Collection[Place]) -> bool:
 
 
 def _has(nodes: Iterable[Place], place: Place) -> bool:
-    """Return whether one of the nodes is the place, or in its region if it names no node."""
+    """Return whether `nodes` has the node of `place` or, if `place` names no node, any node of its region."""
     return any(node.region == place.region and place.node in ("", node.node) for node in nodes)
 
 
@@ -213,11 +213,11 @@ def decide_outcome(outcome: Outcome, requirement: Requirement) -> tuple[Decision
 def state_missing_access(verdict: Verdict, missing_capability: Verdict | None = None) -> Verdict:
     """Turn an inconclusive verdict into not tested, if a missing permission or capability explains its worst gap.
 
-    The same applies if its measurement was withheld. Any other verdict is returned unchanged.
+    The same applies if a measurement was withheld to spare the database. Any other verdict is returned unchanged.
 
     Args:
-        verdict: a decided verdict.
-        missing_capability: the verdict for what the check `may_need` and the run lacks.
+        verdict: a verdict whose findings have their gate decisions.
+        missing_capability: the verdict to use if the run lacks a capability in the check's marker `may_need`.
     """
     if verdict.outcome is not Outcome.INCONCLUSIVE or any(
         finding.reason is GapReason.BUG for finding in verdict.findings

@@ -33,9 +33,9 @@ class Disruption:
         impact: what others may notice.
         rollback: how it is undone.
         has_timer: whether `outages.timer` undoes it if the runner is lost; None if nothing has to be undone then.
-        consent: what it needs beyond `--allow-disruption`, because it affects other workloads than the database.
-        affects_database: it takes database nodes away, so a violation that bears on survival refuses it.
-        requires: what must be met for the target to come back. The disruption guard evaluates these itself.
+        consent: the permission that it needs beyond `--allow-disruption`, because it affects more than the database.
+        affects_database: it takes database nodes away, so it is refused if a violation could make a failover fail.
+        requires: the ids of the requirements that must be met for the target to recover. The guard evaluates them.
     """
 
     fault: str

@@ -349,7 +349,7 @@ class Fleet:
         identities: one per region, for reports only.
         tier: the access tier, which limits `effective_capabilities`.
         chosen_outages: the selected outages. If there are any, the run needs permissions for no other disruption.
-        firewalled: `underlay.probe_traffic` is false by measurement, and not by the file.
+        firewalled: the run found a firewall, and so set `underlay.probe_traffic` to false; the file leaves it unset.
         unreachable: those of `clusters` that did not respond at the start.
     """
 

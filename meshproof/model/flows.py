@@ -17,10 +17,12 @@ _END = re.compile(
 
 @dataclass(frozen=True)
 class FlowEnd:
-    """The source or target of a flow. One field is set, and optionally `region`; none if the text is invalid.
+    """The source or target of a declared flow, parsed from its `from` or `to` value.
+
+    One field is set, and optionally `region` too. All fields are empty if the value is invalid.
 
     Attributes:
-        role: for a source, it may be the name of a region instead.
+        role: the name of a role or, for a source, possibly of a region.
         service: NAMESPACE/NAME.
         host: a DNS name.
     """

@@ -25,7 +25,10 @@ def pluralize(number: int, noun: str) -> str:
 
 
 def format_list(items: Iterable[object], limit: int = 3) -> Subject:
-    """Format items as "a, b and c", or as "a, b, c and 2 more" if at least two exceed the limit; keep their places."""
+    """Format items as "a, b and c", or as "a, b, c and 2 more" if at least two exceed the limit.
+
+    The result is a `Subject` that has the locations of all items, including those not shown.
+    """
     values = list(items)
     texts = [str(value) for value in values]
     if len(texts) > limit + 1:

@@ -25,7 +25,7 @@ class Layer(str, Enum):
 
     @property
     def label(self) -> str:
-        """The name for a report, explained unless it is self-explanatory."""
+        """The layer's name for a report, followed by an explanation in parentheses if it needs one."""
         return self.value + (f" ({_SCOPES[self]})" if self in _SCOPES else "")
 
 

@@ -18,7 +18,10 @@ class Takes(Enum):
 
 @dataclass(frozen=True)
 class Option:
-    """A command-line option. pytest applies `default`; the command passes on only the options that were given."""
+    """A command-line option of both pytest and the `meshproof` command.
+
+    Only pytest applies `default`, because `meshproof` passes on just the options that the user gave.
+    """
 
     summary: str
     takes: Takes = Takes.VALUE

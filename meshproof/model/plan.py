@@ -847,7 +847,10 @@ class PolicyPlan(Section):
 
 
 class GateScope(Section):
-    """Changes to the default scope: all that the file describes and that needs no opt-in. The most specific wins."""
+    """Additions to and exclusions from the requirements that a run must verify. The most specific entry wins.
+
+    By default, a run must verify all that the environment file describes and that needs no opt-in.
+    """
 
     include: tuple[Word, ...] = setting(
         "requirements, areas or questions that must be verified even if they need an opt-in, or all",

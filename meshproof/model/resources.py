@@ -47,7 +47,10 @@ class ResourceEvent:
 
 @contextmanager
 def creating(resource: Resource, *, is_refusal: Callable[[BaseException], bool]) -> Iterator[None]:
-    """Record that the block creates a resource. It may exist after an error too, unless the server refused it."""
+    """Log that the block creates a resource which needs cleanup.
+
+    This is logged even if the block raises, unless `is_refusal` says that the server refused the creation.
+    """
     refused = False
     try:
         yield

@@ -130,9 +130,10 @@ def group_pairs[End](
     probed: Iterable[tuple[End, End]],
     region_of: Callable[[End], str],
 ) -> list[tuple[frozenset[End], list[End]]]:
-    """Group failed (source, target) pairs into (sources, targets), where all the targets have the same sources.
+    """Group failed (source, target) pairs into (sources, targets), whose targets failed from the same sources.
 
-    In a sample no two targets have the same sources, so a directed region pair in which all probes failed is one group.
+    With a `sample`, each target is probed from other sources, so targets would not be grouped. If all probes from one
+    region to another failed, they therefore form one group.
     """
     pairs = list(dict.fromkeys(failed))
     if sample is None or not pairs:

@@ -33,7 +33,8 @@ def setting(description: str, *, default: Any = MISSING, name: str | None = None
 def derived(*, default: Any, stored: bool = False) -> Any:
     """Declare a field computed from other keys of the environment file. Its type is annotated with `NotAKey`.
 
-    One that the stored plan cannot derive again is `stored` with it, and annotated with `NotInSchema`.
+    Set `stored` to save the field with the plan, if it cannot be computed again from the saved keys. Its type is then
+    annotated with `NotInSchema`.
     """
     return field(default=default, metadata={"exclude": not stored})
 

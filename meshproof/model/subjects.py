@@ -25,7 +25,7 @@ class Place:
 
 @dataclass(frozen=True)
 class InOutage:
-    """The outage in which something was found and, for an anomaly in its history, the kind of that."""
+    """The `name` of the outage that a finding is about, and the kind of consistency `anomaly` found in it, if any."""
 
     name: str
     anomaly: str = ""
@@ -63,8 +63,8 @@ class Location:
     """The regions, nodes and pods that a finding is about. For a path, `targets` are those at its far end.
 
     Places are in the order of the subject's text.
-    `is_link` means that the places are the two ends of a path without a direction. No `traffic` means any, as do no
-    `destinations`.
+    `is_link` means that the places are the two ends of a path without a direction. Empty `traffic` means any
+    traffic, and empty `destinations` any destination.
     """
 
     places: tuple[Place, ...] = ()

@@ -65,9 +65,9 @@ def import_suite_module(path: Path) -> ModuleType:
 
 
 def may_name(path: Path, requirement: str) -> bool:
-    """Return whether a suite's file may check this requirement or area: it has that text, or is not built in.
+    """Return whether a suite's file may check a requirement or area, judging by its source text.
 
-    An added suite may compute its ids, so its text proves nothing.
+    A built-in file must contain the id. A file of an added suite always qualifies, because it may compute its ids.
     """
     return not is_built_in(path.parent) or requirement in _read_built_in(path)
 

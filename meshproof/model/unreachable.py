@@ -88,7 +88,11 @@ def lost_regions(clusters: Iterable[UnreachableCluster]) -> frozenset[str]:
 
 
 def attribute_findings(verdict: Verdict, clusters: Iterable[UnreachableCluster]) -> Verdict:
-    """Return the verdict with each finding about an unreachable region marked as a symptom or as unobserved."""
+    """Return the verdict with its findings about unreachable clusters attributed to that cause.
+
+    If the region is lost, violations without a known cause of their own become symptoms of the loss. If only the API
+    server is unreachable, the gaps of an inconclusive verdict are marked as unobserved.
+    """
     for cluster in clusters:
         if cluster.lost and verdict.violations:
             verdict = _with_attributed_violations(verdict, cluster)

@@ -32,7 +32,10 @@ class Outcome(str, Enum):
 
 
 class GapReason(str, Enum):
-    """Why a fact is missing, if the network is not the cause. Other gaps have none: a violation can explain them."""
+    """Why a fact is missing, if the network under test is not the cause.
+
+    A gap without a `GapReason` may be caused by the network, so root cause analysis can attribute it to a violation.
+    """
 
     FORBIDDEN = "forbidden"
     """The Kubernetes API denied a request. The requirement is not tested, rather than inconclusive."""
@@ -96,7 +99,8 @@ class Setting:
         path: of the field, such as "spec.natOutgoing".
         effect: completes a sentence about the field: "is false, so ...".
         resources: the names under which `kubectl get` may find the kind, in the order to try.
-        is_root: False if another violation can be the reason for its effect, as a stale network set is for a rule's.
+        is_root: False if another violation can cause the effect, as when a rule denies traffic only because its
+            network set is stale.
     """
 
     region: str = field(compare=False)
@@ -114,7 +118,10 @@ class Setting:
 
 @dataclass(frozen=True)
 class Unplanned:
-    """Something that the clusters have and the file lacks. `prefix` has its addresses, if it is known by them."""
+    """Marks a finding about something that the clusters have and the environment file does not declare.
+
+    `prefix` is its address range, if it is identified by addresses.
+    """
 
     prefix: IPv4Network | None = None
 
@@ -128,19 +135,21 @@ class Finding:
             text. Plain text is for what has no place, such as "the database".
         cause: the likely cause, if the facts indicate one.
         layer: the layer of the fault, if the facts show one that its requirement does not imply.
-        reason: that of the gap, if this finding is one.
-        setting: the known cause. It replaces `cause`. If it is a root, nothing else explains the finding.
+        reason: why the fact is missing, if this finding is a gap.
+        setting: the field of an API object that is known to cause the finding. It replaces `cause`. If it `is_root`,
+            nothing else explains the finding.
         advice: a fix, or a next check that is more exact than that of its requirement.
         effects: the only requirements that it can explain, if the facts rule out the catalogue's other links.
-        symptom_of: a requirement. Only its violation, or one that can cause that, explains the finding.
+        symptom_of: a requirement id. Only a violation of that requirement, or of one that can cause such a violation,
+            explains the finding.
         advisory: whether it shows only the `risk` of its requirement, and so does not fail the default gate. By
             default, the findings of a SHOULD requirement do.
         controls: the requirements that measure the traffic which it puts in doubt. If they are met, it is an advisory.
             By default, a violation has those of its requirement, and a gap has none.
         refutes: the only questions that it answers with no, of those that list its requirement in `refuted_by`.
-        state: that of a subject that is down, whose layer is `Layer.AVAILABILITY`.
+        state: why the subject is down, for a finding whose layer is `Layer.AVAILABILITY`.
         correction: the step of building the mesh that is missing or wrong, if the facts show one.
-        unplanned: set if it would be right in a mesh with one more region.
+        unplanned: set if the observed state would be correct in a mesh with one more region than the file declares.
         lacks: the other region for which the subject lacks something, if the subject does not refer to that region.
         concerns_file: it is about the environment file itself, so no other finding explains it.
         decision: set by the run, in `meshproof.model.decision`.
@@ -178,7 +187,7 @@ class Finding:
 
 
 class MissingFact(Protocol):
-    """A fact that could not be observed. It stands for `Gap`, whose module imports this one."""
+    """A fact that could not be observed: the protocol of `Gap`, which cannot be imported here without a cycle."""
 
     def as_finding(self) -> Finding:
         """Return the missing fact as a finding."""

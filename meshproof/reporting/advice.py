@@ -59,7 +59,10 @@ class Advisor:
         return at_hop or requirement.advice_for(finding)
 
     def _check_node(self, node: Place) -> str:
-        """Return what to check on a down node. Its database member tells a dead machine from a hung kubelet."""
+        """Return advice on what to check on a down node; "" if it is not known to run a database pod.
+
+        If its database member is live, the machine is up and the kubelet is suspect. If it is dead, the machine is.
+        """
         if self.database is None:
             return ""
         state = self.database.state
@@ -75,7 +78,10 @@ class Advisor:
         return f"{now}Check the node's machine and network, then its kubelet and container runtime." if pods else ""
 
     def _check_hop(self, cause: RootCause, requirement: Requirement) -> NextCheck | None:
-        """Return what to check at the one hop that loses all traced flows; None without one, or if a layer is known."""
+        """Return advice on what to check at the hop where all traced flows of a cause are lost.
+
+        None if there is no single such hop, the requirement is not end-to-end, or a finding already names its layer.
+        """
         if not requirement.end_to_end or any(located.finding.layer for located in cause.findings):
             return None
         places = {place for traced in cause.losses for place in places_of(traced.flow, traced.loss)}

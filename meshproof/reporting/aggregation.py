@@ -130,7 +130,7 @@ class CheckResult:
 
     @property
     def rank(self) -> tuple[bool, bool]:
-        """A sort key among checks of one verdict: non-advisory ones first, then those that find something down."""
+        """A sort key for checks of equal verdict: non-advisory first, then those that find a component down."""
         return self.advisory, not any(violation.finding.layer is Layer.AVAILABILITY for violation in self.violations)
 
     @property
@@ -490,9 +490,9 @@ def _with_causes(row: RequirementResult, violated: Sequence[Violation], topology
 
 
 def _possible_causes(row: RequirementResult, violated: Sequence[Violation]) -> Sequence[Violation]:
-    """Return the violations that may explain a requirement's result.
+    """Return the violations that may explain a violated or inconclusive requirement.
 
-    After a failed request, these are only the violations that find something down. After a bug, there are none.
+    If an API or exec request failed, only violations that report a component as down qualify. After a bug, none do.
     """
     if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE):
         return ()

@@ -124,7 +124,7 @@ def answer_questions(
 def _is_incident(results: RunResults, database: PresentState, *, after_outages: bool, has_failed: bool) -> bool:
     """Return whether something is down or degraded, so that the answers must use the database's present state.
 
-    After outages, their results are the answer, unless the run fails and leaves the database degraded.
+    If the run injected outages, this is true only if the run fails and leaves the database degraded.
     """
     if after_outages:
         return has_failed and database.is_degraded
@@ -145,7 +145,10 @@ def _down_places(rows: Sequence[RequirementResult]) -> list[Place]:
 
 @dataclass(frozen=True)
 class _Run:
-    """The data of a run that all answers need. `evidence` is by question; `database` is set only in an incident."""
+    """The data of a run that all answers need.
+
+    `evidence` maps each question to a note on its evidence. `database` is set only if something is down or degraded.
+    """
 
     results: RunResults
     plan: Plan
@@ -163,8 +166,8 @@ class _Run:
 class _Basis:
     """The requirement results that decide one question of the report, grouped by their effect on the answer.
 
-    `violated` omits the advisories. `failed` has the essential ones that fail the gate but leave the sentence true.
-    `holds_except` has, by id, the places apart from which an undecided requirement was verified.
+    `violated` omits the advisories. `failed` has the essential requirements that fail the gate without making the
+    answer "no". `holds_except` maps the id of an undecided requirement to the only places where it is unverified.
     """
 
     question: Question
@@ -226,7 +229,10 @@ class _Basis:
 
     @property
     def worst_undecided(self) -> RequirementResult | None:
-        """The undecided requirement with the worst verdict and most prerequisites, which tend to include the rest."""
+        """The undecided requirement with the worst verdict and, among those, the most prerequisites; or None.
+
+        Its prerequisites usually include those of the other undecided requirements.
+        """
         return max(self.undecided, key=lambda row: (row.verdict.rank, _prerequisites(row)), default=None)
 
 
@@ -311,7 +317,10 @@ def _answer_in_incident(basis: _Basis, database: PresentState, sentence: str) ->
 
 
 def _with_limits(sentence: str, basis: _Basis, run: _Run) -> str:
-    """Prefix an answer's sentence with its caveats, such as "Waived:", since a failed run's screen has no notes."""
+    """Prefix an answer's sentence with its caveats, such as "Waived:".
+
+    They must be in the sentence itself, because the terminal output of a failed run omits the answers' notes.
+    """
     if basis.stated in basis.waived:
         return f"Waived: {_lower_first(sentence)}"
     if basis.stated is None or basis.stated not in basis.met:

@@ -43,7 +43,10 @@ def mesh_extent(plan: Plan, facts: FactReader, unreachable: Sequence[Unreachable
 def with_changed_regions(
     results: Sequence[CheckResult], plan: Plan, facts: FactReader, unreachable: Sequence[UnreachableCluster]
 ) -> Sequence[CheckResult]:
-    """Return the check results with an added or removed region as the cause of its symptoms. Verdicts stay."""
+    """Return the check results, with the violations caused by an added or removed region attributed to it.
+
+    The region is one that only the clusters, or only the environment file, has. No verdict changes.
+    """
     if not any(result.violations for result in results):
         return results
     extent = mesh_extent(plan, facts, unreachable)
@@ -90,9 +93,10 @@ def _with_removed(results: Sequence[CheckResult], removed: RemovedRegion) -> Seq
 def _attributed(
     results: Sequence[CheckResult], change: Finding, follows: Callable[[LocatedFinding], bool]
 ) -> Sequence[CheckResult]:
-    """Replace the findings that `follows` selects by `change` in one check result; mark them as symptoms elsewhere.
+    """Make `change`, an added or removed region, the cause of the findings that `follows` selects.
 
-    The change fails the gate only if a symptom does. Otherwise it is an advisory like them.
+    In one check result, `change` replaces these findings. In the others, they are marked as its symptoms.
+    `change` fails the gate only if one of the findings does. Otherwise it is an advisory.
     """
     candidates = [
         (result, located.finding)

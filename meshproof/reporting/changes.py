@@ -16,7 +16,10 @@ def describe_changes(run: Run) -> list[str]:
 
 
 def with_repetitions(results: Iterable[CheckResult], run: Run) -> list[CheckResult]:
-    """Return the check results with remarks on repeated observations, and evidence paths of superseded facts."""
+    """Return the check results with a remark on each check that was repeated because the clusters changed.
+
+    Evidence paths are updated for facts that a repetition has superseded.
+    """
     log = ChangeLog(run)
     history = log.read()
     if not history.discarded:

@@ -399,7 +399,10 @@ def _row_advice(row: RequirementResult) -> str:
 
 
 def _distinct_causes(report: Report) -> list[dict[str, Any]]:
-    """Return the root causes for compliance.json, merging those with the same fix: a second run of it would fail."""
+    """Return the root causes for compliance.json, merging those with the same fix.
+
+    Otherwise the user would apply that fix twice, and the second attempt would fail.
+    """
     causes: list[dict[str, Any]] = []
     for cause in report.gate.causes:
         data = _cause_data(cause, report)
@@ -446,7 +449,10 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
 
 
 def _describe_others(findings: Sequence[Finding]) -> list[str]:
-    """Return a short text for each finding but the first: "at SUBJECT" or, for the same subject, what it observed."""
+    """Return a short text for each finding after the first: "at SUBJECT".
+
+    A finding with the same subject as the first is described by its `observed` value instead.
+    """
     first, *others = findings
     others.sort(key=lambda finding: finding.subject != first.subject)  # after "at X", a text would seem to be about X
     texts = (finding.observed if finding.subject == first.subject else f"at {finding.subject}" for finding in others)
@@ -499,5 +505,8 @@ def _script_data(fixes: Sequence[Fix], fleet: Fleet, inventory: Inventory) -> di
 
 
 def _has_credential(command: Command) -> bool:
-    """Return whether a command contains a credential. A report would mask it, and the command write the mask."""
+    """Return whether a command contains a credential.
+
+    Reports mask credentials, so the command as shown would write the mask in place of the real value.
+    """
     return isinstance(command, Kubectl) and any(MASK in redact(text) for text in (*command.arguments, command.stdin))

@@ -26,8 +26,8 @@ _END = "EOF"
 def confirm_command(templates: Sequence[str], location: Location, fleet: Fleet, inventory: Inventory) -> str:
     """Return the shell commands that confirm a violation at `location`, from the first usable template; or "".
 
-    There is one line for each cluster of `location`, or for every cluster if it names none. Of a path, only the source
-    counts, because it holds the routes and the sessions. A cluster that does not respond gets none.
+    There is one line for each cluster of `location`, or for every cluster if it names none. For a path, only the source
+    cluster is used, because it holds the routes and the BGP sessions. Unreachable clusters are left out.
     """
     regions = [region.name for region in fleet.plan.regions]
     places = [place for place in location.places if place.region in regions]
@@ -98,9 +98,9 @@ def regions_of(command: Command) -> list[str]:
 
 
 def _test_output(command: str, expected: str, error: str) -> list[str]:
-    """Return shell lines that stop the script if `command` fails or, with `error`, does not print `expected`.
+    """Return shell lines that stop the script if `command` fails, or print `error` and stop on unexpected output.
 
-    A command substitution inside `test` would hide the command's failure.
+    The output is assigned before it is compared with `expected`, because `test "$(...)"` would hide a failure.
     """
     return [
         f"found=$({command})",
@@ -181,7 +181,7 @@ def _fill(templates: Sequence[str], values: dict[str, str]) -> str:
 
 
 def _node(place: Place, plan: Plan, inventory: Inventory) -> Node | None:
-    """Return the place's node, or that of its pod; otherwise prefer a route reflector of its region."""
+    """Return the node of a place or of its pod; otherwise a node of its region, preferably a route reflector."""
     nodes = {node.name: node for node in inventory.nodes if node.region == place.region}
     hosts = {pod.name: pod.node for pod in inventory.pods if pod.region == place.region}
     if node := nodes.get(hosts.get(place.pod) or place.node):

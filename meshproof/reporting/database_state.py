@@ -255,7 +255,10 @@ def _describe_losses(state: DatabaseState) -> str:
 
 
 def _name_targets(state: DatabaseState, losses: Iterable[Loss]) -> Iterator[str]:
-    """Name the smallest of `losses` in each region: single members, "any member in REGION", or the region."""
+    """Yield names for what `losses` take away in each region: members, "any member in REGION", or the region.
+
+    The region is named only if it has one member, or if `losses` has no loss of a single member in it.
+    """
     ready = grouped((member.region, member) for member in _with_liveness(state, Liveness.READY))
     for region, own in sorted(grouped((loss.region, loss) for loss in losses).items()):
         members = [loss.member for loss in own if loss.member]
@@ -275,7 +278,7 @@ def _name_effect(plan: Plan, units: Sequence[Placement]) -> str:
 def _name_tables(plan: Plan, units: Sequence[Placement]) -> str:
     """List the tables that have data in `units`, such as "cache.sessions (exempt) and shop.orders".
 
-    A hidden table is named by its key, such as /Table/110.
+    A table that the SQL user cannot see is named by its key, such as /Table/110.
     """
     tables = {owner: is_declared(plan, unit) for unit in units for owner in unit.owners}
     names = [f"{table} (exempt)" if is_exempt else table for table, is_exempt in sorted(tables.items())]

@@ -69,7 +69,10 @@ def _earlier_runs(run: FinishedRun) -> list[Path]:
 
 
 def _is_baseline(candidate: Compliance, current: Compliance) -> bool:
-    """Return whether an earlier run is complete and broad enough for comparison. Another could hide changes."""
+    """Return whether an earlier run can be the baseline for the drift of `current`.
+
+    It must have finished and have checked at least what `current` did, or the comparison could miss changes.
+    """
     return (
         candidate.run.start <= current.run.start
         and candidate.run.exit in (EXIT_MET, EXIT_VIOLATED, EXIT_UNDECIDED)

@@ -74,7 +74,10 @@ def _mark_of(decision: Decision, effect: GateEffect) -> Mark:
 
 
 def _mark_entries(mark: Mark, location: Location) -> list[MarkEntry]:
-    """Return a mark's entries for a location, by region or pair of regions, so that they do not grow with nodes."""
+    """Return the entries that give `mark`, such as "failed", to each region or pair of regions in `location`.
+
+    There are no entries per node, so that their number does not grow with the size of the clusters.
+    """
     sources, targets = ({place.region for place in end} for end in (location.places, location.targets))
     groups = [{region} for region in sources | targets]
     if sources and targets:
@@ -193,7 +196,10 @@ class Gate:
         return [self._effect(decision, in_scope=in_scope) for decision in decide_outcome(outcome, row.requirement)]
 
     def marks_of(self, row: RequirementResult) -> tuple[MarkEntry, ...]:
-        """Return where a requirement fails the gate, has an advisory or is waived. Reports take their colours here."""
+        """Return the regions and outages in which a requirement fails the gate, has an advisory or is waived.
+
+        Reports choose their colours from these entries.
+        """
         checks = (check for check in row.checks if not check.is_omitted)
         marks = [entry for check in checks for entry in self._marks_of_check(row.requirement, check)]
         if self.blocks(row) and all(entry.mark in ("advisory", "neutral") for entry in marks):  # it lacks a check
@@ -232,7 +238,7 @@ class Gate:
 
     @property
     def unneeded_exclusions(self) -> tuple[str, ...]:
-        """The entries of `scope.exclude` that keep only met requirements out of the scope, and so can only hide."""
+        """The entries of `scope.exclude` that exclude only met requirements, and so can only hide later gaps."""
         if self.filters:
             return ()
         return tuple(filter(self._excludes_only_met, self.scope.exclude))
@@ -292,7 +298,8 @@ class Gate:
     def result(self, exit_code: int) -> str:
         """Return FAILED or INTERRUPTED for a nonzero exit code, INCOMPLETE for a partial result, or else PASSED.
 
-        Outages beyond the default ones are optional. `coverage` counts the requirements that lack only those.
+        A requirement that is untested only for lack of `--outages all` does not make the result INCOMPLETE, but
+        `coverage` counts it.
         """
         if exit_code == EXIT_INTERRUPTED:
             return "INTERRUPTED"

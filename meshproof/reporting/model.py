@@ -150,7 +150,7 @@ class CheckEntry(_Model):
 
 
 class MarkEntry(_Model):
-    """Where findings of a requirement fail the gate, are advisories, or are waived (neutral)."""
+    """The regions and the outage in which a requirement's findings fail the gate, are advisories, or are waived."""
 
     mark: Mark
     regions: tuple[str, ...] = Field(default=(), description="One, or the two ends of a path. None means any.")
@@ -198,7 +198,10 @@ class RequirementEntry(_Model):
 
     @property
     def label(self) -> str:
-        """The verdict that reports show. With only advisories, it is "advisory", or "inconclusive" with a gap."""
+        """The verdict as reports show it.
+
+        A requirement whose violations are all advisories shows "advisory", or "inconclusive" if it is also undecided.
+        """
         return label_verdict(self.verdict, self.marks)
 
     @property
@@ -443,7 +446,10 @@ class Compliance(_Model):
 
     @property
     def problems(self) -> list[str]:
-        """The opening lines of a failed run's reports: root cause, obstacles and database state; [] if it passed."""
+        """The opening lines of a failed run's reports; [] if the run passed.
+
+        They give the root cause, why clusters or nodes could not be observed, and the database's state.
+        """
         if self.passed:
             return []
         causes = [self.root_cause.observed] if self.root_cause and self.has_failing_violation else []
@@ -547,7 +553,10 @@ def worst_mark(marks: Iterable[Mark]) -> Mark:
 
 
 def label_verdict(verdict: Outcome, marks: Iterable[MarkEntry]) -> str:
-    """Return a verdict's label. A violation of advisories alone is "advisory", or "inconclusive" with a gap."""
+    """Return a verdict as reports show it.
+
+    A violated verdict with only advisories shows "advisory", or "inconclusive" if a mark is "undecided" too.
+    """
     label: str = verdict.value
     if verdict is not Outcome.VIOLATED:
         return label

@@ -101,7 +101,7 @@ def outages_data(plan: Plan, run: Run) -> list[dict[str, Any]]:
 
 
 def survival_data(plan: Plan, run: Run) -> list[dict[str, Any]]:
-    """Return the `survival` list of compliance.json: a cell for each database and region."""
+    """Return the `survival` list of compliance.json: whether each database would survive the loss of each region."""
     database = read_optional(facts_file(run.facts, "database"), Database)
     table = survival_table(plan, database) if database else ()
     return [{"database": row.database, "region": row.region, "survives": row.survives, "why": row.why} for row in table]

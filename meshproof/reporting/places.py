@@ -40,7 +40,10 @@ def _ends(location: Location) -> tuple[Place, ...]:
 
 
 def _condense(places: Iterable[Place]) -> list[Place]:
-    """Shorten a list of places: a region replaces several of its nodes or pods, or all if there are many regions."""
+    """Shorten a list of places by replacing several nodes or pods of one region with that region.
+
+    With more than `MAX_PLACES` regions, a single node or pod is replaced too.
+    """
     by_region = grouped((place.region, place) for place in dict.fromkeys(places))
     are_few = len(by_region) <= MAX_PLACES
     return [own[0] if are_few and len(own) == 1 else Place(region) for region, own in sorted(by_region.items())]

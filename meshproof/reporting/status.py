@@ -45,14 +45,14 @@ def finding_status(compliance: Compliance, row: RequirementEntry, finding: Findi
 
 
 def status_message(compliance: Compliance, row: RequirementEntry) -> str:
-    """Return "VERDICT: reason", with its effect on the gate unless the verdict implies that."""
+    """Return "VERDICT: reason" for a requirement, with a note if the verdict does not imply its effect on the gate."""
     tolerated = row.verdict in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) and row.id not in compliance.gate.blocking
     note = f" ({row.gate or 'does not fail the gate'})" if tolerated or row.label != row.verdict.value else ""
     return f"{row.label}: {row.reason}{note}"
 
 
 def gate_error(compliance: Compliance) -> str | None:
-    """Return the reasons for a nonzero exit code that no requirement shows, if any."""
+    """Return the reasons for a nonzero exit code that no requirement shows, such as an expired waiver; or None."""
     expired = [
         f"waiver {WAIVER_LINE.format(**dict(waiver))}" for waiver in compliance.waivers if waiver.status == "expired"
     ]

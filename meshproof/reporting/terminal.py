@@ -32,7 +32,7 @@ _ANSWER_LABELS = {answer: answer.label for answer in Answer}
 
 
 class _Priority(IntEnum):
-    """The order in which the summary's fields get the free terminal rows. The rest are only in the report."""
+    """The order in which the summary's fields get terminal rows. Fields that do not fit are only in the report."""
 
     ALWAYS = 0
     HIGH = 1
@@ -123,7 +123,10 @@ def _plain(text: str, **_styles: bool) -> str:
 
 
 def _make_room(screen: _Screen, fields: Sequence[_Field]) -> _Screen:
-    """Return the summary with the sentences of "yes" answers removed one by one, until `fields` fit the screen."""
+    """Return `screen` with "yes" answers shortened one by one, until `fields` fit too.
+
+    A shortened answer loses its explanatory sentence, and keeps its notes.
+    """
     for answer in sorted(screen.answers, key=lambda entry: entry.question == SURVIVAL):
         if screen.has_room(fields):
             break
@@ -137,9 +140,9 @@ def _make_room(screen: _Screen, fields: Sequence[_Field]) -> _Screen:
 
 
 def _without_notes(answer: AnswerEntry, compliance: Compliance) -> AnswerEntry:
-    """Return an answer without its notes, to save rows. One without a sentence keeps them.
+    """Return an answer without its notes, to save rows. An answer that has no explanatory sentence keeps its notes.
 
-    The result of outages keeps its scope: the regions that were lost, and the data that was not measured.
+    So does a survival answer other than "no" after outages: its notes name the lost regions and the unmeasured data.
     """
     if answer.question == SURVIVAL and compliance.outages and answer.answer is not Answer.NO:
         return answer
@@ -157,7 +160,7 @@ def _select(fields: Sequence[_Field], screen: _Screen) -> list[_Field]:
 
 
 def _with_hints(fields: Sequence[_Field], shown: Sequence[_Field]) -> list[_Field]:
-    """Return the shown fields in their order. One that precedes an omitted field ends with that field's hint."""
+    """Return the `shown` fields in order, appending the `hint` of each omitted field to the field just before it."""
     result = []
     for field, following in zip_longest(fields, fields[1:]):
         if field not in shown:
@@ -331,14 +334,17 @@ def _causes(compliance: Compliance) -> Iterator[_Field]:
 
 
 def _short_name(cause: RootCauseEntry) -> str:
-    """Return the step of the set-up that an object shows to be wrong, or else the requirement and its first subject."""
+    """Return a short name for a root cause: the mesh set-up step that an object shows to be wrong, if any.
+
+    Otherwise the name is "REQUIREMENT at SUBJECT", with the first subject of the cause.
+    """
     if cause.step and not cause.is_inferred:
         return cause.step.value
     return " at ".join((cause.requirement, *cause.where[:1]))
 
 
 def _also(cause: RootCauseEntry, priority: _Priority) -> _Field:
-    """Return the summary's field for a cause's further findings. Without room for it, they are only counted."""
+    """Return the summary's field for a root cause's further findings. If it is omitted, "(and N more)" is shown."""
     hint = f"(and {len(cause.also)} more)" if cause.also else ""
     return _Field("  also", [cause.also_text], None, priority, hint=hint)
 
@@ -377,9 +383,9 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
 
 
 def _advice(cause: RootCauseEntry, priority: _Priority) -> _Field:
-    """Return the summary's field with a cause's fix or next check.
+    """Return the summary's field with a root cause's fix or next check.
 
-    A script's impact is left to the report, unless the fix interrupts database members.
+    If the fix has a script, its impact is only in the report, unless the fix interrupts database members.
     """
     sentences = [cause.remedy]
     if others := cause.changes[1:]:
@@ -412,7 +418,7 @@ def _areas(compliance: Compliance, rows: Sequence[RequirementEntry]) -> str:
 
 
 def _inconclusive(compliance: Compliance, rows: Sequence[RequirementEntry], priority: _Priority) -> Iterator[_Field]:
-    """Yield the fields for what prevents observation, and for the other reasons of inconclusive requirements."""
+    """Yield the summary's fields that list what the run could not observe, and why `rows` are inconclusive."""
     by_advice = grouped((gap.advice, f"{gap.subject}: {gap.observed}") for gap in compliance.obstacles)
     for advice, items in by_advice.items():
         yield _Field("Not observed", _first(items), None, colour="red")

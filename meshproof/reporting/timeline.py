@@ -113,7 +113,10 @@ class _Timeline:
             self.axes.plot(times, [self.y - 0.45] * 2, "|-", color=colour, linewidth=1.2)
 
     def add_states(self, heading: str, lanes: Lanes) -> None:
-        """Add a strip per lane, coloured by the latest sample. Lanes that were always up are only counted."""
+        """Add a horizontal bar for each lane (a series of state samples), coloured by its state over time.
+
+        Lanes that were always up get no bar, and are only counted in the heading.
+        """
         changing = {name: lane for name, lane in sorted(lanes.items()) if any(state != "up" for _, state in lane)}
         affected = sum(any(state in ("down", "degraded") for _, state in lane) for lane in changing.values())
         self._heading(f"{heading}: {affected} of {len(lanes)} affected")

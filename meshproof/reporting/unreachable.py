@@ -15,7 +15,10 @@ _NODE_ID = "setup::clusters_respond"
 def with_unreachable(
     selected: Sequence[SelectedCheck], results: Sequence[CheckResult], clusters: Sequence[UnreachableCluster]
 ) -> tuple[Sequence[SelectedCheck], Sequence[CheckResult]]:
-    """Return the checks and results, plus one that reports the unreachable `clusters` unless a check already has."""
+    """Return the checks and results, with a check added that reports the unreachable `clusters` if none does yet.
+
+    If a cluster became unreachable during the run, the results that were met become inconclusive.
+    """
     if late := [cluster for cluster in clusters if cluster.during_run]:
         results = [_outdated(result, late) if result.verdict is Outcome.MET else result for result in results]
     verdict = unreachable_verdict(clusters)

@@ -21,7 +21,10 @@ from meshproof.storage.selection import SelectedCheck
 
 
 def write_records(run: Run, fleet: Fleet, records: Sequence[Outage]) -> tuple[EvidenceRecord, ...]:
-    """Write the fleet and each record of `meshproof watch`, with its timeline and tables; return the evidence."""
+    """Write fleet.json and each record of `meshproof watch`, with its SVG timeline and CSV files.
+
+    Return the evidence records of the files, except for fleet.json.
+    """
     write_facts(run.fleet, fleet)
     paths = []
     for record in records:

@@ -28,16 +28,16 @@ RENDERERS: dict[str, Callable[[FinishedRun], str]] = {
 
 
 def write_reports(run: FinishedRun, junit: Path | None = JUNIT, allure: Path | None = ALLURE_RESULTS) -> None:
-    """Write all reports of a new run and its SHA256SUMS or, on a ReportError, nothing.
+    """Write all reports of a new run, and its SHA256SUMS. If this raises ReportError, nothing is written.
 
-    An absolute `junit` or `allure` gets a copy of what is in the run folder; None omits that report.
+    If `junit` or `allure` is an absolute path, that report is also copied there. None omits that report.
     """
     with write_errors(run.folder):
         write_results(run, _render(run, junit, allure))
 
 
 def write_results(run: FinishedRun, reports: Mapping[Path, bytes]) -> None:
-    """Write rendered reports, compliance.json and SHA256SUMS or, on a ReportError, nothing."""
+    """Write rendered reports, compliance.json and SHA256SUMS. If this raises ReportError, nothing is written."""
     with write_errors(run.folder):
         remove_markers(run.folder / "facts")
         files = dict(reports)

@@ -79,7 +79,7 @@ class ControlPlaneOutage:
 
 
 def in_ipcache(pod: ProbePod) -> Condition:
-    """Return a condition: the ipcache on the observer's node contains the pod's address."""
+    """Return a condition to test at a probe pod: Cilium's ipcache on that node contains the address of `pod`."""
     address = pod.address
     assert address is not None, "a ready probe pod has an address"
 
@@ -92,7 +92,7 @@ def in_ipcache(pod: ProbePod) -> Condition:
 
 
 def connected_to(clusters: Collection[str]) -> Condition:
-    """Return a condition: the agent on the observer's node reports all `clusters` as connected and ready."""
+    """Return a condition to test at a probe pod: its node's Cilium agent has all `clusters` connected and ready."""
 
     def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
         status = _query_agent(cluster, observer, '"$cilium" status -o json', parse_status)

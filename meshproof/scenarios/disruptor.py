@@ -48,9 +48,9 @@ class Disruptor:
     restarts: RestartHistory = field(default_factory=RestartHistory)
 
     def wait_for_catch_up(self, report: Callable[[str], None]) -> None:
-        """Wait until database nodes that the run has disrupted have caught up, if this disruption may hit another.
+        """Wait for database nodes that the run disrupted earlier to catch up, if this disruption may hit another node.
 
-        Call it before the check starts its measurements, which would expire meanwhile.
+        Call this before the check starts its measurements, because they would expire during the wait.
         """
         declared = self.declared
         if declared and (declared.affects_database or declared.consent is Capability.CNI_DISRUPTION):

@@ -65,7 +65,10 @@ class DnsOutage:
         ).pods
 
     def _require_ready_servers(self) -> None:
-        """Wait for the DNS pods of all clusters, which may fail alike, to be Ready. Raises PreconditionError."""
+        """Wait until the DNS pods of all clusters are Ready. Raises PreconditionError on timeout.
+
+        All clusters are checked because their DNS pods may fail in the same way.
+        """
 
         def unready() -> list[str]:
             return [
@@ -130,7 +133,10 @@ class DnsOutage:
         return name, old, new
 
     def member(self, region: str) -> tuple[str, IPv4Address | None]:
-        """Return the FQDN and IP of a region's first database pod; a wildcard name and None if any pod is missing."""
+        """Return the FQDN and IP address of a region's first database pod.
+
+        If the region has fewer database pods than planned, return a wildcard name and None.
+        """
         pods = self._members(region)
         complete = len(pods) >= database_of(self._clusters.fleet.plan).replicas_in(region)
         return self._first_record(region, pods if complete else ())

@@ -31,7 +31,7 @@ class GlobalServiceScenario:
         self._service = GlobalTestService(GLOBAL_SERVICE_KINDS[clusters.fleet.plan.cni])
 
     def create(self, region: str) -> bool:
-        """Create the Service, backed by churn pods in `region` and by the run's probe pods elsewhere.
+        """Create the Service, backed by `PodChurn`'s temporary pods in `region` and the run's probe pods elsewhere.
 
         Return whether this succeeded in every cluster. Failures are recorded as gaps.
         """
@@ -46,7 +46,7 @@ class GlobalServiceScenario:
         return sorted({gap.region for gap in self._probe_set.gaps if gap.node and gap.reason is GapReason.UNOBSERVED})
 
     def has_backend(self, pod: ProbePod) -> Condition:
-        """Return a condition: the observer's node lists `pod` as a backend."""
+        """Return a condition to test at a probe pod: that pod's node lists `pod` as a backend of the Service."""
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
             backends = self._service.backends(cluster, observer)

@@ -93,7 +93,10 @@ class PodChurn:
 
     @property
     def history(self) -> ConvergenceHistory:
-        """The changes and samples so far. A change ends when the next change of its subject starts."""
+        """The changes (objects added or removed) and convergence samples that were recorded so far.
+
+        A change ends when the next change of the same object starts.
+        """
         changes = []
         for index, change in enumerate(self._changes):
             later = [other.at for other in self._changes[index + 1 :] if other.subject == change.subject]
@@ -119,12 +122,18 @@ class PodChurn:
         return tuple(pod for pod in pods if pod.region != outside and inside in (None, pod.region))
 
     def remote_observers(self, *, outside: str) -> tuple[ProbePod, ...]:
-        """Return one probe pod per other region. Other checks verify that a region's nodes agree."""
+        """Return one probe pod of each region except `outside`.
+
+        One is enough, because other checks verify that the nodes of a region agree.
+        """
         pods = {pod.region: pod for pod in self.probe_pods(on_host=False, outside=outside)}
         return tuple(pods.values())
 
     def has_dead_path(self, observers: Sequence[ProbePod], *regions: str) -> bool:
-        """Return whether an observer's node does not reach some node of these regions, so that waiting is futile."""
+        """Return whether `dead_paths` has a path from the node of one of `observers` to a node in `regions`.
+
+        Waiting for a reply over such a path is futile.
+        """
         sources = {observer.node_key for observer in observers}
         return any(source in sources and target[0] in regions for source, target in self.dead_paths)
 
@@ -347,7 +356,7 @@ class PodChurn:
         return not failure
 
     def _located(self, subject: str) -> str:
-        """Return a change's subject, with all regions as its location if it has none of its own."""
+        """Return the name of a changed object, with all regions attached as its location if it has no location."""
         return subject if locate(subject).places else Subject(subject, *map(RegionRef, self._clusters.regions))
 
     def holds_anywhere(self, observers: Sequence[ProbePod], condition: Condition, *, if_unknown: bool = False) -> bool:
@@ -395,7 +404,7 @@ class PodChurn:
         return condition
 
     def has_routes(self, prefixes: Collection[IPv4Network]) -> Condition:
-        """Return a condition: the FIB or tunnel map of the observer's node has an exact match for every prefix."""
+        """Return a condition to test at a probe pod: its node's FIB or tunnel map has exactly each of `prefixes`."""
         forwarded = self._for_cni(routed_prefixes, tunnelled_prefixes)
         plan = self._clusters.fleet.plan
 

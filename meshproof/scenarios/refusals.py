@@ -66,7 +66,10 @@ class Prerequisites:
         return cls(catalogue, required.union(survival_requirements(catalogue), evaluated), required, evaluated)
 
     def in_fleet(self, fleet: Fleet, exempt: Collection[str] = ()) -> Self:
-        """Return a copy that does not require the `exempt` ids, nor, in a lab without a database, rejoining."""
+        """Return a copy of these prerequisites that neither requires nor evaluates the `exempt` requirement ids.
+
+        In a lab without a database, the requirements for a database node to rejoin are not required either.
+        """
         idle = DATABASE_CAN_REJOIN if fleet.has_idle_database_pods else ()
         return replace(
             self, required=self.required.difference(exempt, idle), evaluated=self.evaluated.difference(exempt)
@@ -89,7 +92,7 @@ class Prerequisites:
 
 
 def unmet_findings(requirement: Requirement, verdict: Verdict) -> list[Unmet]:
-    """Return the first finding of each status in a decided verdict, other than those that are waived."""
+    """Return a verdict's first finding of each decision (such as fails or advisory), except for waived findings."""
     if not verdict.decisions:
         decisions = decide_outcome(verdict.outcome, requirement)
         return [Unmet(requirement.id, decision.status, "", verdict.observed) for decision in decisions]

@@ -106,7 +106,7 @@ class RestartHistory:
         return Established("Uptime", f"no surviving pod was restarted in the last {minimum:g} s, unless by meshproof")
 
     def record(self, stopped: Sequence[DatabasePod]) -> None:
-        """Record that a fault has hit these pods, which were listed before it."""
+        """Record that a fault has hit these database pods. `stopped` is their state from before the fault."""
         own = self._load()
         self._store(replace(own, stopped=(*own.stopped, *(replace(pod, command=(), variables=()) for pod in stopped))))
         self.record_lag(pod.region for pod in stopped)

@@ -43,7 +43,7 @@ def was_attempted(folder: Path, family: str) -> bool:
 
 
 def lock_path(folder: Path, family: str) -> Path:
-    """Return the file that is locked while a family is pending or being gathered."""
+    """Return the lock file that is held while a fact family waits to be gathered or is being gathered."""
     return folder / f".{family}.lock"
 
 

@@ -61,7 +61,10 @@ def lease_folder(fleet: Fleet) -> Path:
 
 
 def hold_pod_ip_lock(fleet: Fleet, *, exclusive: bool) -> AbstractContextManager[None]:
-    """Return the lock to hold while creating pods on a region's last node; exclusive keeps a freed pod IP unused."""
+    """Return the lock that a check holds while it creates pods on a region's last node.
+
+    With `exclusive`, no other check can create such pods, so a pod IP address that this check frees stays unused.
+    """
     folder = lease_folder(fleet) / "pod-ips"
     folder.mkdir(mode=0o700, exist_ok=True)
     return hold_lock(folder, exclusive=exclusive)

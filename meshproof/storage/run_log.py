@@ -27,7 +27,10 @@ MAX_OUTPUTS = 3
 
 
 class LogFormatter(logging.Formatter):
-    """Formats "TIME LEVEL PROCESS MESSAGE", redacted. Further lines are indented, so none can pass for a record."""
+    """Formats a log record as "TIME LEVEL PROCESS MESSAGE", with credentials redacted.
+
+    Continuation lines are indented, so that they cannot be mistaken for a new record.
+    """
 
     def __init__(self, process: str) -> None:
         super().__init__()
@@ -61,9 +64,9 @@ class _EventFormatter(logging.Formatter):
 
 
 class _AppendingHandler(logging.Handler):
-    """Appends each record with one write(2), so that processes can share the file and a killed one loses nothing.
+    """Appends each log record with one write(2), so processes can share the file and lose nothing when killed.
 
-    Unlike `logging.FileHandler`, it never opens the file again after `close`: its checksum may have been computed.
+    Unlike `logging.FileHandler`, it never reopens the file after `close`, when the file's checksum may already exist.
     """
 
     def __init__(self, path: Path, formatter: logging.Formatter) -> None:

@@ -53,7 +53,10 @@ def last_outage(run: Run) -> LastOutage:
 
 @dataclass(frozen=True)
 class Unmet:
-    """A decided finding that may forbid a disruption. `subject` is "" if no waiver can cover it."""
+    """A finding, with its decision in `status`, that may forbid a disruption.
+
+    `subject` is the object that a waiver would name; "" if no waiver can cover the finding.
+    """
 
     requirement: str
     status: Status

@@ -18,7 +18,8 @@ def authenticate(operation: AuthenticateRequest, deadline: float) -> HandshakesR
     """Attempt a database login at each of `targets` with `attempt_login`; return {"targets": [result, ...]}.
 
     Attempts on one port are sequential, to stay below the server's connection limit, and stop after a connect timeout.
-    If the server accepts a connection and then stalls, they start again, once, so that the controls enclose them all.
+    If the server accepts a connection and then stalls, all attempts on that port are repeated once, so that the
+    positive controls among the targets still run before and after the other attempts.
     """
     results: list[Handshake] = [{"outcome": INCONCLUSIVE} for _ in operation["targets"]]
     by_port: dict[tuple[str, int], list[int]] = {}

@@ -53,7 +53,7 @@ class Daemon:
         return float("inf")
 
     def on_control(self, _mask: int) -> None:
-        """Accept a connection on the control socket, and await its command without a timeout: nodes can be busy."""
+        """Accept a connection on the control socket. Its command has no timeout, because the node can be busy."""
         try:
             connection, _ = self.control.accept()
         except OSError:

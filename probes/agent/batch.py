@@ -55,7 +55,7 @@ class Batch:
         self.delay_at_start = [0.0] * size
 
     def prepare(self, sock: socket.socket) -> None:
-        """Set a socket's TTL and IP options, and bind it, as far as the spec asks for that. Raises OSError."""
+        """Apply the batch's TTL, IP options and source address, if it has them, to a socket. Raises OSError."""
         if self.ttl is not None and sock.family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, self.ttl)
         elif self.ttl is not None:

@@ -15,8 +15,8 @@ RETRY_PAUSE = 0.5
 def clock(operation: ClockRequest, deadline: float) -> ClockResult:
     """Exchange timestamps with the runner until a round trip is within `target_rtt` or `timeout` passes.
 
-    After `rounds` requests, one that is accurate to `tolerance` suffices: a distant runner never reaches the target,
-    and a busy one needs more attempts.
+    After `rounds` exchanges, also stop as soon as any exchange is accurate to `tolerance`. A distant runner never
+    reaches `target_rtt`, and a busy runner can need more than `rounds` exchanges.
 
     Returns `rounds` of Unix times: [[local before, runner, local after], ...]. Raises OSError if there is no reply.
     """
@@ -44,9 +44,10 @@ def clock(operation: ClockRequest, deadline: float) -> ClockResult:
 
 
 def is_conclusive(rounds: list[list[float]], tolerance: float) -> bool:
-    """Return whether the fastest timestamp exchange takes under `tolerance` seconds, or bounds the offset by it.
+    """Return whether the fastest timestamp exchange measures the clock offset from the runner precisely enough.
 
-    Two nodes with the same time that both meet this are shown to differ by less than twice the tolerance.
+    It does if its round trip, or the largest offset that it allows, is under `tolerance` seconds. If two nodes have the
+    same time and both meet this, their measurements show that they differ by less than twice the tolerance.
     """
     before, runner, after = min(rounds, key=lambda times: times[2] - times[0])
     return min(after - before, max(abs(runner - before), abs(after - runner))) < tolerance

@@ -85,9 +85,10 @@ class DatagramBatch(Batch):
         return self.due[0][0] if self.due else now
 
     def send(self, index: int) -> None:
-        """Send the next datagram of a probe. A send error ends the probe only if it recurs without a queued error.
+        """Send the next datagram of a probe, and retry after a send error.
 
-        The error may belong to an earlier datagram, so the error queue is drained before the retry.
+        The error may belong to an earlier datagram, so the socket's error queue is drained before the retry. The probe
+        ends only if the error recurs while that queue is empty.
         """
         attempt = len(self.sent[index])
         datagram = self.build(index, attempt)

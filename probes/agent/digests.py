@@ -7,9 +7,11 @@ from typing import Iterable
 
 
 def reduce_rows(rows: Iterable[str], known: str) -> str:
-    r"""Return table rows as lines; with `known` digests, sorted into buckets, of which known ones become digests.
+    """Return table rows as lines of text, with groups of rows that the runner already has replaced by digests.
 
-    A known bucket is a line with \x01 and its digest. Any other is its rows and a line with only \x01.
+    `known` has the runner's digests and the boundaries of the groups of sorted rows; if it is empty, all rows are
+    returned as they are. A known group becomes a line with the byte 0x01 and its digest. Any other group is its rows,
+    followed by a line with only 0x01.
     """
     if not known:
         return "\n".join([*rows, ""])

@@ -32,10 +32,10 @@ TUNNEL_KINDS = ("ipip", "vxlan", "geneve", "wireguard", "tun", "xfrm")
 
 
 def flow_routes(operation: FlowRoutesRequest, _deadline: float) -> FlowRoutesResult:
-    """Return the names of the `uplinks` and `pod_interfaces`, and as `routes` [route, rules] for each of `flows`.
+    """Return this node's `uplinks` and `pod_interfaces` by name, and in `routes` a [route, rules] for each flow.
 
-    Uplinks are the physical devices and those `toward` some addresses, but no tunnel. A route is as in `route_get`; it
-    is "" if the node has no route back to the source, from which the input interface is taken.
+    Uplinks are the physical devices and those that lead to the addresses in `toward`, except tunnels. A route is as in
+    `route_get`. It is "" if the node has no route back to the flow's source, which is needed for the input interface.
     """
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
         sock.settimeout(CONTROL_TIMEOUT)
@@ -62,9 +62,10 @@ def output_interfaces(sock: socket.socket, address: str) -> list[int]:
 
 
 def route_and_rules(sock: socket.socket, flow: FiveTuple) -> tuple[str, list[str]]:
-    """Return the route of a forwarded flow, and the added `ip rule`s that match; ("", []) if its source has none.
+    """Return the route of a forwarded flow, and the matching `ip rule` entries other than for the standard tables.
 
-    The kernel reports only the table, so the rules are found by their selectors.
+    Return ("", []) if there is no route back to the flow's source. The kernel reports only the table that it used, so
+    the rules are found by comparing their selectors with the flow.
     """
     inputs = output_interfaces(sock, flow[1])
     if not inputs:
@@ -79,7 +80,7 @@ def route_and_rules(sock: socket.socket, flow: FiveTuple) -> tuple[str, list[str
 
 
 def matching_rule(body: bytes, flow: FiveTuple, interface: str) -> str:
-    """Return a struct fib_rule_hdr in the notation of `ip rule` if it matches a packet without a mark, otherwise ""."""
+    """Format a routing rule (struct fib_rule_hdr) as `ip rule` does; "" unless it matches `flow` with no fwmark."""
     action, flags = struct.unpack_from("=7xBI", body)
     selectors, inverted = match_selectors(body, flow, interface), bool(flags & FIB_RULE_INVERT)
     if all(selectors.values()) == inverted or (action != FR_ACT_TO_TBL and action < 6):  # 2 to 5 decide nothing

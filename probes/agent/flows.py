@@ -74,7 +74,7 @@ class Flow:
             pass  # it is in use, so the kernel chooses another
 
     def advance(self, timeout: float) -> bool:
-        """Send the segments once connected, and return whether the handshake or the ACKs are pending and in time.
+        """Send the segments once connected; return whether to keep waiting for the handshake or the ACKs.
 
         The handshake and the ACKs each have `timeout` seconds.
         """
@@ -123,7 +123,7 @@ def open_flows(targets: Sequence[Target], count: int, segments: int) -> list[lis
 
 
 def open_neighbours(group: list[Flow]) -> list[Flow]:
-    """If only some of the flows to a target have failed, open more from the ports next to theirs."""
+    """If some but not all flows to a target failed, open and return more, from source ports near the failed ones."""
     worked = {flow.port: flow.delivered for flow in group}
     if all(worked.values()) or not any(worked.values()):
         return []
@@ -131,11 +131,12 @@ def open_neighbours(group: list[Flow]) -> list[Flow]:
 
 
 def flow_loss(operation: FlowLossRequest, _deadline: float) -> FlowLossResult:
-    """Open `flows` connections to each sink in `targets`, [address, port], and send `segments` packets on each.
+    """Open `flows` connections to each sink listener in `targets`, [address, port], and send `segments` packets.
 
-    If some flows to a target fail within `timeout`, they get as much time again. Returns for each target: `delivered`
-    flows; `delayed` ones, which lost a SYN or needed the extra time; the source ports of those that still fail,
-    `stuck`; the data packets `sent` and `lost` by the flows that were in time; and whether the flows `held` their path.
+    Each flow sends that many packets. If some flows to a target fail within `timeout`, they get as much time again.
+    Returns for each target: the number of `delivered` flows; that of `delayed` ones, which lost a SYN or needed the
+    extra time; `stuck`, the source ports of those that still fail; the data packets `sent` and `lost` by the flows that
+    were in time; and `held`, whether the flows kept to one ECMP path each.
     The source ports cover the ephemeral range; `LossSample` describes the `failing_ports`.
     """
     timeout = operation["timeout"]
@@ -230,10 +231,10 @@ class IdleConnections(Daemon):
         return is_recent or any(state["acked"] for state in states)
 
     def state(self) -> IdleState:
-        """Return the `age` of the connections in seconds, and the results by target once they were checked.
+        """Return the `age` of the connections in seconds and, once they were checked, a result for each of `targets`.
 
-        Those are: the seconds that they were `idle`, None if none was established; whether one `survived` or was
-        `reset`; and whether a new connection worked, `control`.
+        A result has `idle`, the seconds without traffic (None if no connection was established); `survived` and
+        `reset`, whether an idle connection still worked or was reset; and `control`, whether a new connection worked.
         """
         return {"age": time.monotonic() - self.opened, "targets": self.results}
 

@@ -138,7 +138,10 @@ class Listeners(Daemon):
             self.disconnect(connection)
 
     def record_mark(self, mark: str) -> None:
-        """Count the arrival of a marked datagram, and reply to the clients whose awaited marks are now complete."""
+        """Count the arrival of a mark, the label in a probe datagram.
+
+        Then reply to each `wait_marks` request whose marks have now all arrived.
+        """
         if mark in self.seen["marked"] or len(self.seen["marked"]) < MAX_MARKS:
             self.count("marked", mark)
         for waiter in [entry for entry in self.waiters if self.has_marks(*entry[1:])]:
@@ -149,11 +152,11 @@ class Listeners(Daemon):
                 waiter[0].close()  # its client has timed out
 
     def has_marks(self, prefix: str, count: int) -> bool:
-        """Return whether at least that many distinct marks with the prefix have arrived."""
+        """Return whether at least `count` distinct marks (labels in probe datagrams) with `prefix` have arrived."""
         return sum(mark.startswith(prefix) for mark in self.seen["marked"]) >= count
 
     def handle_command(self, connection: socket.socket, command: bytes) -> None:
-        """Defer the reply to "marked PREFIX COUNT" until the marks arrive; handle other commands immediately."""
+        """Reply to a command with the state; for "marked PREFIX COUNT", only once `has_marks` is true for these."""
         if not command.startswith(b"marked "):
             super().handle_command(connection, command)
             return
@@ -164,7 +167,10 @@ class Listeners(Daemon):
             self.waiters.append((connection, prefix, int(count)))
 
     def state(self) -> ListenerState:
-        """Return the bound `ports` and, in `seen`, the counts by listener kind and peer address or mark."""
+        """Return the bound `ports` and, in `seen`, the number of connections or datagrams that were received.
+
+        `seen` is keyed by listener kind and then peer address or, under "marked", by the label (mark) in the datagram.
+        """
         return {"ports": self.ports, "seen": self.seen}
 
 
@@ -181,7 +187,10 @@ def counters(operation: DaemonRequest, deadline: float) -> DaemonState:
 
 
 def wait_marks(operation: WaitMarksRequest, deadline: float) -> ListenerState:
-    """Return the state of the daemon `name` once `count` marks with `prefix` have arrived, or after `timeout`."""
+    """Wait up to `timeout` for `count` distinct marks with `prefix`; return the state of the listener daemon `name`.
+
+    A mark is the label in a probe datagram, whose arrival the listener records.
+    """
     until = min(time.monotonic() + operation["timeout"], deadline)
     command = "marked %s %d" % (operation["prefix"], operation["count"])
     try:
@@ -192,7 +201,10 @@ def wait_marks(operation: WaitMarksRequest, deadline: float) -> ListenerState:
 
 
 def half_open(operation: HalfOpenRequest, _deadline: float) -> HalfOpenResult:
-    """After `delay`, return the `clients`, [address, port], whose SYN but no ACK has reached a local IPv4 `port`."""
+    """Wait `delay` seconds, then return the `clients`, [address, port], in state SYN_RECV on a local IPv4 `port`.
+
+    The SYN of such a client has arrived, but not its final ACK.
+    """
     time.sleep(operation["delay"])
     clients = []
     with open("/proc/net/tcp", encoding="ascii") as rows:

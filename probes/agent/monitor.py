@@ -32,9 +32,10 @@ class HeldConnection:
         self.was_open = False
 
     def advance(self, reachable: bool) -> str:
-        """Send a byte; return "flowing" if data was ACKed since the last call, else "stalled"; "unopened" if never.
+        """Send a byte, and return the connection's state: "flowing" if data was ACKed since the last call.
 
-        The connection is replaced if it stays stalled while the target is `reachable`: retries can be minutes apart.
+        Otherwise it is "stalled" or, if no data was ever ACKed, "unopened". A connection that stays stalled while the
+        target is `reachable` is replaced, because TCP retransmissions can be minutes apart.
         """
         if reachable and (self.sock is None or self.stale_rounds >= STALE_ROUNDS):
             self.close()
@@ -96,10 +97,10 @@ def watch(operation: WatchRequest, deadline: float) -> WatchResult:
 
 
 def hold(operation: HoldRequest, deadline: float) -> HoldResult:
-    """Send a byte to the sink `target` every `interval`, for `seconds` or until a line arrives on stdin.
+    """Send a byte to the sink listener `target` every `interval`, for `seconds` or until a line arrives on stdin.
 
-    Returns the elapsed `seconds`, those until the `last` ACK, and the bytes `sent` or an `error_number`. Raises OSError
-    if the connection cannot be established.
+    Returns the elapsed `seconds`; `last`, the seconds from the start to the last ACK; and the bytes `sent` or an
+    `error_number`. Raises OSError if the connection cannot be established.
     """
     address, port, identity = operation["target"]
     with connect(address, port, CONTROL_TIMEOUT) as sock:

@@ -53,7 +53,10 @@ class PmtuBatch(DatagramBatch):
         return super().body(index, attempt).ljust(self.targets[index][3] - IP_HEADER - TRANSPORT_HEADER, b"\0")
 
     def send(self, index: int) -> None:
-        """Send one datagram or record its local rejection. Retries, as sendto also reports earlier probes' errors."""
+        """Send a probe's next datagram, or record that the local kernel rejected it as too large.
+
+        A failed send is retried, because sendto also reports the errors of earlier probes.
+        """
         attempt = len(self.sent[index])
         datagram = self.build(index, attempt)
         self.sock.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, self.targets[index][4])

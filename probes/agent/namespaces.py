@@ -57,8 +57,8 @@ def enter_namespace(address: str) -> None:
 def link_mtus(operation: LinkMtusRequest, deadline: float) -> LinkMtusResult:
     """Return the MTUs of the route to `address`, as `local_mtus` does, and of this namespace's links.
 
-    `links` has [name, MTU] by index. `peers` has the index that the route's interface is paired with in another
-    namespace, if it is.
+    `links` has [name, MTU] by interface index. If the route's interface is a veth or netkit device, `peers` has the
+    interface index of its peer in the other network namespace.
     """
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
         sock.bind((0, 0))

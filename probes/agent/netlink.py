@@ -133,7 +133,10 @@ def decode_gateway(data: bytes | None) -> str | None:
 
 
 def resolve_routes(sock: socket.socket, bodies: list[bytes]) -> list[Route]:
-    """Parse routes, and read the nexthop objects to which they only refer if `nexthop_compat_mode` is 0."""
+    """Parse netlink route messages. For a route that only refers to a nexthop object, read that object's hops.
+
+    The kernel reports routes in that form if the sysctl `nexthop_compat_mode` is 0.
+    """
     routes = []
     objects: dict[int | None, list[Hop]] = {}
     for body in bodies:
@@ -306,8 +309,9 @@ def select_route(sock: socket.socket, flow: FiveTuple) -> tuple[str, int | None]
 def lookup_forwarded(sock: socket.socket, origin: str, address: str, selectors: bytes) -> Route:
     """Return the FIB entry for a packet that arrives on the device that leads back to `origin`. Raises OSError.
 
-    A pod on a second NIC has a rule for its address, so its traffic uses another device than the node's own. Strict
-    rp_filter refuses it on the latter: with EXDEV or, in newer kernels, with the EINVAL of a blackhole route.
+    A pod on a second NIC has an `ip rule` for its address, so its traffic does not use the node's own device. Strict
+    rp_filter then refuses the lookup on that device, with EXDEV or, in newer kernels, with the EINVAL of a blackhole
+    route. The lookup is repeated with the device of the reverse flow's route.
     """
 
     def lookup(source: str, destination: str, way_back: Route, attributes: bytes = b"") -> Route:

@@ -23,8 +23,8 @@ SIZE_STEPS = 12
 def payloads(operation: PayloadsRequest, _deadline: float) -> PayloadsResult:
     """Exchange full-size TCP segments with all `targets` concurrently, with `timeout` for each wait.
 
-    After a stall, the exchange is repeated with a small MSS as the positive control, at full size, and with a small MSS
-    again. Returns {"targets": [[attempt, ...], ...]}.
+    If an exchange stalls, up to three more follow: with a small MSS as the positive control, at full size, and with a
+    small MSS again. Returns {"targets": [[`exchange_payload` result, ...], ...]}.
     """
     results: list[list[PayloadOutcome]] = [[] for _ in operation["targets"]]
 
@@ -41,10 +41,11 @@ def payloads(operation: PayloadsRequest, _deadline: float) -> PayloadsResult:
 
 
 def exchange_payload(target: PayloadTarget, mss: int, timeout: float) -> PayloadOutcome:
-    """Connect to `address` and `port`, send the `preamble` and wait for a byte, negotiate `tls`, send the `request`.
+    """Connect to a target's `address` and `port`, and test whether large TCP segments get through.
 
-    The last three are optional; the bytes are in hex. The first large message starts with `SMALL_SEGMENTS` packets,
-    which sample the loss rate, and continues with `send_sizes`. The ClientHello is padded to `size` bytes.
+    Three optional steps follow: send the `preamble` (hex) and wait for a byte, negotiate `tls`, and send the `request`
+    (hex). The first large message starts with `SMALL_SEGMENTS` small packets, which sample the loss rate, and the rest
+    is sent by `send_sizes`. The ClientHello is padded to `size` bytes.
 
     Returns:
         `outcome`: "unreachable", "refused", "stalled", or "answered", which includes an error message and a reset;
@@ -147,12 +148,12 @@ def send_sampled(sock: socket.socket, data: bytes, result: PayloadOutcome, timeo
 
 
 def send_sizes(sock: socket.socket, data: bytes, result: PayloadOutcome, timeout: float) -> None:
-    """Send data as single segments of decreasing size, as queries are, and the rest in one write.
+    """Send the start of `data` as separate TCP segments of decreasing size, and the rest in one write.
 
-    A veth applies its MTU to a single segment, but not to the GSO packet of a longer write.
+    Queries travel as single segments too. A veth applies its MTU to those, but not to the GSO packet of a longer write.
 
     Raises:
-        socket.timeout: a segment was not acknowledged. `lost_size` is set to its bytes if a larger one arrived.
+        socket.timeout: a segment was not acknowledged. If a larger one arrived, `lost_size` is the lost one's size.
     """
     mss = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
     start, offset = tcp_state(sock)["acked"], 0

@@ -14,7 +14,7 @@ from meshproof.probes.messages import DaemonRequest, ListenRequest, PortListener
 
 
 class PortListeners(Listeners):
-    """TCP, UDP and SCTP listeners on exact ports. They report an unavailable port, and do not take a free one."""
+    """TCP, UDP and SCTP listeners on exact ports. They report an unavailable port instead of using another one."""
 
     def __init__(self, spec: ListenRequest) -> None:
         self.failed: dict[str, str] = {}
@@ -46,7 +46,7 @@ class PortListeners(Listeners):
         return bound
 
     def on_streams(self, sock: socket.socket, kind: str, port: int) -> None:
-        """Count pending connections by "PORT ADDRESS", then greet and close them."""
+        """Accept pending connections, count each under the key "LOCAL_PORT PEER_ADDRESS", then greet and close it."""
         for _ in range(64):
             try:
                 connection, peer = sock.accept()
@@ -60,7 +60,10 @@ class PortListeners(Listeners):
             connection.close()
 
     def on_datagrams(self, sock: socket.socket, kind: str, _port: int) -> None:
-        """Count datagrams by "MARK INDEX", which unlike the source address survives SNAT, and echo them."""
+        """Echo pending datagrams, and count each under the key "MARK INDEX": its batch's nonce and its probe index.
+
+        That key is taken from the payload because, unlike the source address, the payload survives SNAT.
+        """
         for _ in range(64):
             try:
                 data, peer = sock.recvfrom(BUFFER)
@@ -80,7 +83,10 @@ class PortListeners(Listeners):
             self.seen = {kind: {} for kind in self.seen}
 
     def state(self) -> PortListenerState:
-        """Return the bound `ports`, the counts in `seen`, and in `failed` the bind errors by "PROTOCOL PORT"."""
+        """Return the bound `ports`, the numbers of connections and datagrams `seen`, and the binds that `failed`.
+
+        `failed` has the error messages by "PROTOCOL PORT".
+        """
         ports = {kind: [port for port in opened if port] for kind, opened in self.ports.items()}
         return {"ports": ports, "seen": self.seen, "failed": self.failed}
 

@@ -81,7 +81,7 @@ class PortScan:
         return None
 
     def collect(self) -> None:
-        """Record the responses to the newest burst, and end the bursts that have timed out or need no more."""
+        """Record the responses to the newest burst of SYNs, and end the bursts that timed out or are fully answered."""
         # Read the clock first: a response that arrives while the process is descheduled is not a timeout.
         cutoff = time.monotonic() - self.timeout
         if self.bursts:

@@ -8,7 +8,10 @@ from meshproof.probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN
 
 
 class Exchange:
-    """Base class for what a probe sends and expects once connected. With `resets`, success closes with RST."""
+    """Base class for what a probe sends and expects once connected.
+
+    If a subclass sets `resets`, a successful probe closes its connection with RST.
+    """
 
     sends_first = False
     resets = False

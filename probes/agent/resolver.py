@@ -80,8 +80,9 @@ class TcpQueryBatch(TcpBatch):
 
 
 def dns(operation: DnsRequest, deadline: float) -> DnsResult:
-    """Send `queries`, [[address, port, name, type, "udp" or "tcp"], ...], with a batch's `timeout`, `tries`, `source`.
+    """Send the DNS `queries`, [[address, port, name, type, "udp" or "tcp"], ...].
 
+    `timeout`, `tries` and `source` are optional, and mean the same as for a batch of the operation `probe`.
     Returns `answers` in the same order: `outcome`, `detail`, `sends`, `seconds` and the keys of `parse_dns_response`.
     """
     queries = operation["queries"]

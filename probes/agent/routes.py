@@ -14,7 +14,10 @@ FORWARDING_KINDS = ("unicast", "blackhole", "unreachable", "prohibit", "throw")
 
 
 def forwarding_table(operation: ForwardingTableRequest, deadline: float) -> ForwardingTableResult:
-    """Return the kernel's `links`, `addresses` and route `rows`; rows with `known` digests become those digests."""
+    """Return the kernel's `links`, `addresses` and routes (`rows`).
+
+    To save traffic, a group of rows whose digest the runner has listed in `known` is replaced by that digest.
+    """
     tables = kernel(operation, deadline)
     rows = reduce_rows(route_rows(tables, operation["table"]), operation["known"])
     return {"links": tables["links"], "addresses": tables["addresses"], "rows": rows}

@@ -28,8 +28,8 @@ def ephemeral_ports() -> range:
 def spread_ports(ports: range, count: int) -> list[int]:
     """Return a random port from each of `count` equal parts of the range; 0 for a part that is empty.
 
-    The outer two are close to its ends, where a filter with too small a range begins to drop. The order is random, so
-    that a short outage does not look like a range.
+    The lowest and highest port are close to the ends of the range, where a firewall that allows too few ports begins
+    to drop. The order is random, so that a short outage does not look like a blocked range of ports.
     """
     parts = [ports[len(ports) * index // count : len(ports) * (index + 1) // count] for index in range(count)]
     parts[0], parts[-1] = parts[0][:EDGE], parts[-1][-EDGE:]
@@ -44,7 +44,10 @@ def failing_runs(worked: dict[int, bool]) -> list[list[int]]:
 
 
 def neighbour_ports(ports: range, worked: dict[int, bool]) -> list[int]:
-    """Return untried ports next to failed ones. A filter drops them too, whereas ECMP sends them on other paths."""
+    """Return untried source ports next to those that failed, to tell a port filter from a dead ECMP path.
+
+    A filter drops these ports too, whereas ECMP sends them on other paths.
+    """
     neighbours: set[int] = set()
     for run in failing_runs(worked)[:MAX_SUSPECTS]:
         middle = (run[0] + run[-1]) // 2

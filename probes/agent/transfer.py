@@ -32,7 +32,8 @@ TCP_INFO_BYTES_ACKED = 120  # byte offset in struct tcp_info
 def transfer(operation: TransferRequest, deadline: float) -> TransferResult:
     """Repeat a bulk TCP transfer until its rate reaches `goal`, at most `rounds` times. Raises OSError.
 
-    Load can only slow a transfer down, so the best one counts. `SLOW_ROUNDS` suffice if load explains none of them.
+    Load can only slow a transfer down, so the fastest one counts. Stop after `SLOW_ROUNDS` transfers if all would have
+    missed `goal` even without the time spent waiting for a busy receiver.
     """
     rounds: list[TransferRound] = []
     goal = operation.get("goal") or float("inf")

@@ -142,7 +142,8 @@ class DatabaseAdapter(Protocol):
     def prepare(self, *, indexed: bool = False) -> str:
         """Create fresh workload tables in a dedicated database that is configured to survive a region failure.
 
-        With `indexed`, reading a ledger does not scan the others, which matters after hours.
+        With `indexed`, reading one ledger (an append-only list) does not scan the rows of the other ledgers, which
+        matters once the workload has run for hours.
 
         Returns:
             A warning for the report if the database might not survive a region failure, or "".

@@ -123,8 +123,8 @@ def open_connection(
 def _connect(conninfo: str) -> PQGenConn[abc.PGconn]:
     """Connect as libpq's manual prescribes, by waiting until the socket is writable before the first poll.
 
-    psycopg 3.3 polls at once. libpq then takes the TCP connection for made, and reports a connect that fails later as
-    "server closed the connection unexpectedly".
+    psycopg 3.3 polls at once. libpq then assumes that the TCP connection is established, and reports a connect that
+    fails later as "server closed the connection unexpectedly".
     """
     pgconn, status = PGconn.connect_start(conninfo.encode()), int(PollingStatus.WRITING)
     while pgconn.status != ConnStatus.BAD and status != PollingStatus.FAILED:

@@ -23,7 +23,10 @@ def unique_name() -> str:
 
 
 def creating(name: str) -> AbstractContextManager[None]:
-    """Return a context manager for CREATE DATABASE. The run reports the database as left behind until `dropped`."""
+    """Return a context manager in which to run CREATE DATABASE for `name`.
+
+    The run reports that database as left behind unless `dropped` is called for it later.
+    """
     return resources.creating(resources.SqlDatabase(name), is_refusal=_is_refusal)
 
 

@@ -173,7 +173,7 @@ class _Tunnel(threading.Thread):
         return self._failure and f"the tunnel to {self._region} failed: {self._failure}"
 
     def responds(self) -> bool:
-        """Return whether the relay answers a connection to `CONTROL`."""
+        """Return whether the relay in the probe pod is alive: it must answer a test connection to `CONTROL`."""
         # A relay that is not running yet takes an exec, and possibly its retries.
         start = timedelta(0) if self._stream else 2 * self._clusters.fleet.cluster(self._region).request_timeout
         received = self._frames_received

@@ -44,7 +44,10 @@ def _agents(cluster: Cluster) -> Iterator[tuple[str, DataPlane]]:
 
 
 def _calico_data_plane(node: str, container: KubeObject, configurations: list[KubeObject]) -> DataPlane:
-    """Return a Calico node's data plane. It is netfilter only if no source of Felix's settings may select another."""
+    """Return a Calico node's data plane: eBPF if a Felix setting enables it, otherwise netfilter or unknown.
+
+    It is unknown if some settings cannot be read, or if Felix uses an external data plane driver.
+    """
     specs = [
         item.get("spec") or {}
         for item in configurations

@@ -64,7 +64,7 @@ SPACING_AFTER_LOSS_S = 0.3
 
 
 def _rules(scope: RbacScope) -> Iterator[RbacRule]:
-    """Yield the permissions for probing flows. Pods in the user's own namespaces are needed only as test pods."""
+    """Yield the RBAC rules for probing flows. They cover a source role's namespace only if it needs test pods."""
     yield RbacRule("list", "", "services", None, "to find the targets of flows")
     sources = () if scope.has(Capability.WORKLOAD_PROBES) else flow_sources(scope.fleet.plan, scope.region)
     for namespace in sorted({namespace_of_test_pod(scope.fleet, role) for role in (None, *sources)}):
@@ -95,7 +95,7 @@ class _Target:
 
 @dataclass(frozen=True)
 class _Sources:
-    """The real source pods of a flow in one region: a `sample` of all that are `running`."""
+    """The real source pods of a flow in one region: the `sample` to probe from, and how many are `running`."""
 
     flow: DeclaredFlow
     region: str
@@ -192,7 +192,10 @@ class FlowProber:
         return [(sources.region, "")]
 
     def _from_real_pods(self, sources: _Sources, probes: ProbeSet) -> list[FlowAttempt]:
-        """Return an attempt for each sampled source pod, to be sent from real pods; [] if none can be entered."""
+        """Return a flow attempt for each sampled source pod, sent from the network namespace of a real pod.
+
+        Return [] if no probe pod can enter the network namespace of any sampled pod.
+        """
         senders: dict[Participant, int] = {}
         for pod in sources.sample:
             if len(senders) < PODS_PER_ROLE and (host := probes.entering(sources.region, pod.node)):
@@ -281,7 +284,10 @@ class FlowProber:
     def _target_pods(
         self, flow: DeclaredFlow, home: str, regions: Sequence[str], role: PolicyRole
     ) -> dict[str, list[KubeObject]]:
-        """Return a role's pods by region, without unreachable clusters if others have some. Raises ProbeError."""
+        """Return a role's running pods by region. Raises ProbeError.
+
+        Unreachable clusters are skipped and recorded as gaps, provided that a reachable cluster has such pods.
+        """
         reachable = [region for region in regions if region in self._clusters.reachable_regions]
         if any(self._running(region, role) for region in reachable):
             for region in sorted(set(regions).difference(reachable)):
@@ -453,7 +459,10 @@ class FlowProber:
     def _connect(
         self, cluster: Cluster, trials: dict[int, FlowTrial], *, count: int, max_failures: int, spacing: float = 0
     ) -> dict[int, list[str]]:
-        """Repeat trials of one source, one connection to each target at a time, and return the outcomes."""
+        """Repeat each of one source's `trials` up to `count` times, and return the outcomes by trial index.
+
+        Only one connection to each target is attempted at a time.
+        """
         if not trials:
             return {}
         targets = ((str(self._endpoints[trial.target].participant.ip), trial.port, "") for trial in trials.values())
@@ -512,7 +521,7 @@ class FlowProber:
     def _add(self, participant: Participant, pod: ProbePod | None = None) -> int:
         """Register a participant as a source or target of probes, unless it is known, and return its index.
 
-        A target without an agent may be a DNS server, so it gets a name to query as its identity.
+        A participant without a probe `pod` may be a DNS server, so its `FlowEndpoint.identity` is a DNS name to query.
         """
         identity = (
             pod.identity if pod else self._plan.region(participant.region or self._clusters.regions[0]).api_service_name

@@ -100,7 +100,10 @@ def _select_nodes(
     unavailable: Mapping[str, str],
     probe_set: ProbeSet,
 ) -> Iterator[Node | ExcludedNode]:
-    """Yield a cluster's nodes, and the deleted ones whose pods remain. `unavailable` is from `unavailable_nodes`."""
+    """Yield each node of a cluster as a `Node` or an `ExcludedNode`, including deleted nodes whose pods remain.
+
+    `unavailable` maps the name of each unavailable node to why the mesh or the database needs it, or to "".
+    """
     hosts = {pod["spec"].get("nodeName") for pod in pods if plan.database and is_member(pod, plan.database, region)}
     problems = probe_set.problems(region)
 
@@ -138,9 +141,9 @@ def _unready_components(node: Node, pods: Sequence[KubeObject]) -> tuple[str, ..
 
 
 def exclusion_reason(region: RegionPlan, node: KubeObject, probe_set: ProbeSet) -> str | None:
-    """Return why a node is left out on purpose: a label, a cordon, or "autoscaling" if it joins or leaves.
+    """Return why a node is left out on purpose: a label, a cordon, or "autoscaling" if it joins or leaves; or None.
 
-    A Ready node is not joining, however young it is, if the probe set has a gap for it or for its whole region.
+    A new node does not count as joining if it is Ready and the probe set has a gap for the node or its whole region.
     """
     name = node["metadata"]["name"]
     if label := excluding_label(node, region.exclude_nodes):

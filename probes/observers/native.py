@@ -48,9 +48,10 @@ def observe_addressing(clusters: Clusters, _probe_set: ProbeSet) -> Addressing:
 
 
 def read_addressing(region: RegionPlan, nodes: Iterable[KubeObject], pods: Iterable[KubeObject]) -> Addressing:
-    """Return a block and a pool for each node's IPv4 `spec.podCIDRs`, or for each pod if `block_size` is 32.
+    """Return an IPAM block and an address pool for each IPv4 CIDR in the nodes' `spec.podCIDRs`.
 
-    The API does not expose the cluster CIDR, so the pools are the parts of it that were allocated.
+    If the region's `block_size` is 32, there is one of each per pod instead. The API does not expose the cluster CIDR,
+    so the pools cover only the allocated CIDRs.
     """
     addresses = defaultdict(list)
     for pod in (read_pod(region.name, item) for item in pods):

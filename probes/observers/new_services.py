@@ -112,9 +112,10 @@ def follow_cluster_ip(cluster: Cluster, plan: Plan, probe_set: ProbeSet) -> Prop
 def follow_name(
     cluster: Cluster, plan: Plan, probe_set: ProbeSet, servers: Sequence[DnsServer], port: int
 ) -> Propagation:
-    """Create a headless Service, and poll each DNS server until it resolves it. Raises ProbeError if creation fails.
+    """Create a headless Service, and poll each DNS server until the Service's name resolves there.
 
-    Like the name of a database pod, it has records only at a server that follows both Services and EndpointSlices.
+    Like a database pod's name, this name resolves only at a server that watches both Services and EndpointSlices.
+    Raises ProbeError if the Service cannot be created.
     """
     if not servers:
         return [], []

@@ -46,7 +46,7 @@ class Phase(Enum):
 
 @dataclass(frozen=True)
 class Family:
-    """A fact family: its observer, the type of its facts, and the arguments of `observer`."""
+    """A registered fact family: its observer function, the type of its facts, and the `@observer` options."""
 
     observe: Observer
     kind: type[Any]
@@ -155,7 +155,7 @@ def _import_observers(_suites: tuple[Path, ...]) -> None:
 
 
 def needs_of(fixtures: Iterable[str]) -> frozenset[Capability]:
-    """Return the capabilities that the fact families and the probe pods among a check's fixtures need."""
+    """Return the capabilities that a check needs for its pytest `fixtures`: fact families and `probe_set`."""
     needs = {name: family.needs for name, family in families().items()} | {"probe_set": {Capability.PROBE_PODS}}
     return frozenset(need for name in fixtures for need in needs.get(name, ()))
 
@@ -195,7 +195,10 @@ def merge_regions[Facts: "DataclassInstance"](
 def merge_parts[Facts: "DataclassInstance"](
     clusters: Clusters, family: type[Facts], readers: Mapping[str, Callable[[Cluster], Facts]], owner: str
 ) -> Facts:
-    """Run each part's reader in every cluster and merge the results. A failure is a gap for "PART of OWNER" only."""
+    """Run each of `readers`, which are keyed by the part of the facts they read, in every cluster; merge the results.
+
+    A failed reader causes a gap for its own part only, described as "PART of OWNER".
+    """
     tasks = [(region, part) for region in clusters.regions for part in readers]
     results = clusters.each(tasks, lambda task: task[0], lambda cluster, task: readers[task[1]](cluster))
     parts = (

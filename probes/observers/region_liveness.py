@@ -85,7 +85,10 @@ def _is_silent(replies: Replies, region: str, part: str, controls: Collection[st
 
 @dataclass(frozen=True)
 class _Prober:
-    """A pod's liveness probes. Each returns whether a part answered (None if not asked), or raises ProbeError."""
+    """Probes from one pod that test whether a region's nodes, probe pods, Services, DNS and database respond.
+
+    Each probe returns whether it got an answer, or None if that was not tested, or raises ProbeError.
+    """
 
     fleet: Fleet
     cluster: Cluster

@@ -140,7 +140,10 @@ def _errors(path: ServicePath, result: BatchResult) -> list[tuple[str, str]]:
 
 
 def _summarize(errors: Sequence[tuple[str, str]]) -> str:
-    """Return one of the requests' errors, or "". Name a DNS query form if it always failed while others never did."""
+    """Return one of the requests' errors, or "", given (DNS query form, error) pairs.
+
+    If some query forms, such as "AAAA", always failed and the others never did, the text also names a failing form.
+    """
     error = max(error for _, error in errors)
     failing = {form for form, error in errors if error}
     working = {form for form, error in errors if not error}

@@ -46,9 +46,10 @@ _COMPILE_LOCK = Lock()
 
 
 def agent_modules(entry: str = AGENT) -> dict[str, str]:
-    """Return the source of a module and of all that it imports with `from meshproof...`, by name. Packages are empty.
+    """Return, by module name, the source of `entry` and of all modules that it imports with `from meshproof...`.
 
-    Imports from `typing` and `messages` are blanked: they are slow to import, and annotations are never evaluated.
+    Parent packages get an empty source. Imports from `typing` and `messages` are blanked: they are slow to import, and
+    annotations are never evaluated.
     """
     modules, pending = dict[str, str](), [entry]
     while pending:

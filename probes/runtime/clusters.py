@@ -35,7 +35,7 @@ CLIENTS_PER_SECOND = 25
 
 
 def raise_open_file_limit() -> None:
-    """Raise the soft limit, often 1,024 or 256, because a process keeps one exec stream for each probe pod."""
+    """Raise the soft limit of open files, often 1,024 or 256, because each probe pod needs an open exec stream."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for wanted in (10_240, 65_536):  # macOS may reject the second, whatever the hard limit
         limit = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
@@ -45,7 +45,7 @@ def raise_open_file_limit() -> None:
 
 
 def region_pool(size: int = 0) -> ThreadPoolExecutor:
-    """Return a thread pool for concurrent requests to one cluster, by default as many as execs may start."""
+    """Return a pool of `size` threads for requests to one cluster; by default `MAX_CONCURRENT_EXECS` threads."""
     return ThreadPoolExecutor(max_workers=size or MAX_CONCURRENT_EXECS, thread_name_prefix="probes")
 
 
@@ -187,13 +187,19 @@ class Clusters:
     def each_agent[R](
         self, pods: Iterable[ProbePod], task: Callable[[Cluster, ProbePod], R]
     ) -> list[tuple[ProbePod, R | ProbeError]]:
-        """Run a task per pod, many at once; return (pod, result or ProbeError). It must load no shared server."""
+        """Run a task for each pod, many at once, and return (pod, result or ProbeError) for each.
+
+        For a task that puts load on a server that the pods share, use `each_client` instead.
+        """
         return self.each(pods, lambda pod: pod.region, task, limit=MAX_ACTIVE_AGENTS)
 
     def each_client[R](
         self, pods: Iterable[ProbePod], task: Callable[[Cluster, ProbePod], R]
     ) -> list[tuple[ProbePod, R | ProbeError]]:
-        """Run a task that loads shared servers per pod, at `CLIENTS_PER_SECOND`; return (pod, result or ProbeError)."""
+        """Run a task for each pod, and return (pod, result or ProbeError) for each.
+
+        It is for tasks that put load on a shared server, so they start at `CLIENTS_PER_SECOND` in each region.
+        """
         turns = {region: TokenBucket(CLIENTS_PER_SECOND, burst=MAX_CONCURRENT_EXECS) for region in self.regions}
 
         def in_turn(cluster: Cluster, pod: ProbePod) -> R:

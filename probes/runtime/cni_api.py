@@ -130,7 +130,10 @@ def namespace_of_agents(cluster: Cluster, pods: Iterable[KubeObject]) -> str:
 
 
 def container_setting(container: KubeObject, key: str, prefix: str) -> str:
-    """Return the value of the flag `--KEY`, or else the literal value of the variable with this prefix, or ""."""
+    """Return a container's setting from its flag `--KEY`, or else from an environment variable; "" if it is unset.
+
+    The variable's name is `prefix` plus the key in upper case with underscores. Only a literal `value` is read.
+    """
     if flag := re.search(rf"--{key}(?:[= ]([^-\s]\S*)|(?!\S))", " ".join(command_of(container))):
         return flag[1] or "true"
     variables = {variable["name"].upper(): variable.get("value") for variable in container.get("env") or ()}

@@ -126,7 +126,8 @@ def create_probe_pods(
 ) -> ProbeSet:
     """Create probe pods that exit after `ttl`, without waiting for them. Raises ProbeError if none can be created.
 
-    `only` limits them to some nodes, among which "" stands for the first of its region. The set may then be empty.
+    `only` limits the pods to these (region, node) pairs, where the node "" means the region's first node. With `only`,
+    an empty probe set is not an error.
     """
     run = run_label(clusters.run_id)
     expires = (datetime.now(UTC) + ttl).isoformat(timespec="seconds")
@@ -295,12 +296,12 @@ def remove(clusters: Clusters, probe_set: ProbeSet, *, keep_namespace: bool = Fa
 
 
 def _delete_pod(cluster: Cluster, namespace: str, pod: KubeObject) -> None:
-    """Delete a pod, without a grace period unless it is Ready. A kubelet that is down would leave it terminating."""
+    """Delete a pod. One that is not Ready gets no grace period: if its kubelet is down, it would stay Terminating."""
     cluster.delete(_pod_path(namespace, pod["metadata"]["name"]), grace_seconds=GRACE_SECONDS if is_ready(pod) else 0)
 
 
 def delete_expired(clusters: Clusters) -> tuple[str, ...]:
-    """Delete the expired pods of earlier runs; return them as "REGION/NAMESPACE/POD". Their namespace is reused.
+    """Delete the expired pods of earlier runs, but not their namespace. Return them as "REGION/NAMESPACE/POD".
 
     Raises:
         ProbeError: listing or deleting failed.
@@ -430,7 +431,10 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str, ttl: timed
 
 @dataclass(frozen=True)
 class PreparedCluster:
-    """A cluster's nodes for probing: those that get probe pods, the unready ones, and those with pods to enter."""
+    """A cluster's nodes for probing: the `nodes` that get probe pods, and the `unready` ones.
+
+    `to_enter` names the nodes on which a probe pod must be able to enter the network namespaces of other pods.
+    """
 
     nodes: tuple[str, ...]
     unready: tuple[UnprobedNode, ...]
@@ -542,7 +546,10 @@ class PodBatch:
         return created
 
     def _require_undrained(self, cluster: Cluster, node: str) -> None:
-        """Raise PodGone if the node is cordoned and loses its probe pod. Only that tells a drain from a cordon."""
+        """Raise PodGone if the node is being drained: it is cordoned, and its probe pod is evicted.
+
+        The eviction is the only sign that distinguishes a drain from a plain cordon.
+        """
         path, selector = pods_path(self._probe_set.namespace), f"{RUN}={self._probe_set.run},{ROLE}=pod"
 
         def eviction_may_follow() -> bool:
@@ -715,7 +722,10 @@ class PodState:
         return self.problem is not None and self.problem.state is State.KUBELET_SILENT
 
     def omits_cause_of(self, earlier: PodState) -> bool:
-        """Return whether this is ImagePullBackOff after an `earlier` ErrImagePull, whose error older kubelets omit."""
+        """Return whether this is ImagePullBackOff after an `earlier` ErrImagePull.
+
+        Older kubelets then omit the pull error from the status, so only the earlier state has the cause.
+        """
         return "ImagePullBackOff" in self.waiting and "ErrImagePull" in earlier.waiting
 
     def as_error(self) -> ProbeError:

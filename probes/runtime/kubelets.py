@@ -31,7 +31,7 @@ def watching_kubelet(cluster: Cluster, pod: ProbePod) -> Iterator[None]:
     """Wrap the first command in a pod; if it fails or is slow, test whether the pod's kubelet is reachable.
 
     Raises:
-        KubeletUnreachable: in place of that command's error. The cluster then has it in `unreachable_kubelets`.
+        KubeletUnreachable: in place of the command's error. It is also stored in `cluster.unreachable_kubelets`.
     """
     has_succeeded, has_ended = threading.Event(), threading.Event()
 

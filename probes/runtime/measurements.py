@@ -13,7 +13,7 @@ from meshproof.probes.runtime.probe_pods import ProbePod
 
 @dataclass(frozen=True)
 class Measurement:
-    """The identity of some probes on one path, under which their result is kept for a repeated observation.
+    """The cache key for the result of some probes on one path, so that a repeated observation can reuse it.
 
     Attributes:
         key: what is sent, and between which pods. It is unique within one observation of a fact family.
@@ -79,7 +79,10 @@ class Batch[Item: Hashable, Result]:
 
 
 class MeasurementCache:
-    """Keeps the measurements of one fact family for reuse. Without a `dependency`, nothing is kept."""
+    """A cache of one fact family's measurements, for reuse when the family is gathered again.
+
+    `dependency` names the cluster objects whose changes can invalidate a result. Without it, nothing is cached.
+    """
 
     def __init__(self, dependency: Dependency | None = None) -> None:
         self._dependency = dependency

@@ -158,9 +158,10 @@ def _destinations(plan: Plan) -> Iterator[Destination]:
 
 
 def _in_vpcs(plan: Plan, api_servers: Sequence[Destination]) -> Iterator[Destination]:
-    """Yield the SQL port, and the API server's ports unless its endpoints are known, at each non-node VPC CIDR.
+    """Yield the destinations that probes may need in each VPC CIDR that is not a node CIDR.
 
-    A load balancer for SQL, and the API server, may be at an unknown address there.
+    They are the SQL port and, if `api_servers` is empty, the API server's ports, because a load balancer for SQL and
+    the API server may be at unknown addresses in those CIDRs.
     """
     ports = [*([plan.database.sql_port] if plan.database else []), *([] if api_servers else API_SERVER_PORTS)]
     for cidr in plan.underlay_cidrs:

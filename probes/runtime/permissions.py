@@ -101,8 +101,9 @@ class FeatureRole:
 class DatabaseNames:
     """The names of a cluster's database objects, to which outages are restricted. None stands for any name.
 
-    `secrets` are those that the pods mount. If they are not known, the two of the environment file are assumed.
-    `config_maps` are those with the join list, which every run reads.
+    Attributes:
+        secrets: the Secrets that the pods mount. If None, the environment file's node and client Secrets are assumed.
+        config_maps: the ConfigMaps that hold the database's `--join` list, which every run reads.
     """
 
     stateful_sets: tuple[str | None, ...] = (None,)

@@ -122,7 +122,7 @@ class ProbePod:
 
 @dataclass(frozen=True)
 class UnprobedNode:
-    """A node without probe pods. `problem` is its own, or that of a probe pod which did not start on it."""
+    """A node without probe pods. `problem` says what is wrong with the node, or why its probe pod did not start."""
 
     region: str
     name: str

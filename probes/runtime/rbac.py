@@ -249,7 +249,10 @@ def revoke(cluster: Cluster, installation: str) -> list[str]:
 
 
 def apply_network_policies(cluster: Cluster, installation: str, policies: Sequence[KubeObject]) -> list[str]:
-    """Apply `policies`; delete the other network policies of `installation` and name them. Raises ApiError."""
+    """Apply `policies`, and delete the other network policies of `installation`. Raises ApiError.
+
+    Return the deleted policies as "KIND NAME".
+    """
     group = calico_group(cluster)
     kinds = (
         ("networking.k8s.io/v1", "NetworkPolicy"),
@@ -271,7 +274,10 @@ def apply_network_policies(cluster: Cluster, installation: str, policies: Sequen
 
 
 def _replace_policy(cluster: Cluster, policy: KubeObject) -> KubeObject:
-    """Create a policy, or replace its spec. A merge patch would keep the rules of a direction that it has lost."""
+    """Create a network policy, or replace its spec.
+
+    A merge patch would keep the old ingress or egress rules if the new spec omits that direction.
+    """
     metadata = policy["metadata"]
     collection = f"/apis/{policy['apiVersion']}/namespaces/{metadata['namespace']}/{_NETWORK_POLICIES[policy['kind']]}"
     path = f"{collection}/{metadata['name']}"

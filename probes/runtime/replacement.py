@@ -36,8 +36,8 @@ def replace_lost_pods(
 ) -> ProbeSet:
     """Replace the lost probe pods, and return the updated set, without the nodes that are gone or drained.
 
-    A node that becomes unprobed also leaves a gap until the next `redeploy`, because the inventory still has it.
-    A cluster that cannot be read keeps its pods.
+    A node that loses its probe pods and can run no new ones is also recorded as a gap until the next `redeploy`,
+    because the run's inventory still lists it as usable. A cluster that cannot be read keeps its pods.
 
     Args:
         clusters: the clusters.

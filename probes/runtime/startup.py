@@ -55,7 +55,7 @@ class Startup:
 
 
 def _outline(probe_set: ProbeSet) -> tuple[object, ...]:
-    """Return a probe set's pods, gaps and unprobed nodes for comparison, without the messages, which have times."""
+    """Return a probe set's pods, gaps and unprobed nodes for comparison, omitting messages, which contain times."""
     gaps = {(gap.region, gap.node, gap.reason, gap.next_check) for gap in probe_set.gaps}
     return set(probe_set.pods), gaps, {(node.region, node.name, node.problem.state) for node in probe_set.unprobed}
 
@@ -92,7 +92,10 @@ def _kind(pod: ProbePod) -> tuple[str, bool, bool]:
 
 
 def _assume_failures(clusters: Clusters, run: str, remaining: Sequence[ProbePod]) -> dict[ProbePod, ProbeError]:
-    """Return the error that each pod gets if its kubelet never responds; none if any pod is late for another reason."""
+    """Return the error that each of the `remaining` probe pods would get if its kubelet never responded.
+
+    Return {} if any of them is late for a reason other than an unresponsive kubelet.
+    """
     namespaces = dict.fromkeys((pod.region, pod.namespace) for pod in remaining)
     resources: dict[tuple[str, str], KubeObject] = {}
     for (region, _), listed in clusters.each(

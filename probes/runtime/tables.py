@@ -110,7 +110,10 @@ class SharedTable[T]:
 
 
 def reducing_command(script: str, known: Sequence[str]) -> tuple[list[str], bytes]:
-    """Return the command and stdin that run `script`, in which `| reduce "$knownN"` omits table N's cached rows."""
+    """Return the command and stdin that run a shell `script` which prints tables without their cached rows.
+
+    `known` has the `SharedTable.known` line of each table. The script pipes table N through `reduce "$knownN"`.
+    """
     reads = "".join(f"IFS= read -r known{index}\n" for index in range(len(known))) if any(known) else ""
     stdin = "".join(f"{line}\n" for line in known) if any(known) else ""
     return ["/bin/sh", "-c", f"{_REDUCE}{reads}exec </dev/null\n{script}" if known else script], stdin.encode()
@@ -121,9 +124,9 @@ def _digest(bucket: str) -> str:
 
 
 def _boundaries(rows: Iterable[str], size: int) -> list[str]:
-    """Return the row prefixes at which to split a table of `size` bytes into buckets, to transfer the least.
+    """Return the row prefixes at which to split a table of `size` bytes into buckets, to minimize the bytes sent.
 
-    The boundaries and digests, about 50 bytes per bucket, then cost as much as sending two buckets.
+    Each bucket's boundary and digest take about 50 bytes. The count is chosen so that these total two buckets' size.
     """
     ordered = sorted(set(rows))
     step = len(ordered) // (isqrt(size // 25) + 1) + 1
@@ -142,7 +145,10 @@ def _shortest_boundary(before: str, row: str) -> str:
 def collect_rows[Row: OnNode](
     tables: Iterable[tuple[NodeKey, Buckets[Row]]], key: Callable[[Row], Hashable]
 ) -> Rows[Row]:
-    """Merge all nodes' parsed tables into one `Rows`. Rows with equal `key` keep their order only within a line."""
+    """Merge all nodes' parsed tables into one `Rows`.
+
+    Rows with equal `key` keep their relative order only if they were parsed from the same line of a node's output.
+    """
     holders: dict[int, tuple[Sequence[Row], list[NodeKey]]] = {}
     for node, buckets in tables:
         for bucket in buckets:

@@ -74,9 +74,10 @@ def lasting_pods(pods: Iterable[KubeObject], role: PolicyRole, clusters: Cluster
 def role_pods(
     pods: Iterable[KubeObject], policy: PolicyPlan, role: PolicyRole, preferred_nodes: Container[str] = ()
 ) -> list[KubeObject]:
-    """Return the running pods that represent a role: every database pod, and a few of the others.
+    """Return the running pods to probe for a policy role: all for the database role, and a few for any other.
 
-    A pod with several roles represents none but the database, because the flows of each are undeclared for the others.
+    Except for the database role, a pod with several roles is skipped: a flow that is declared for one of its roles
+    would look undeclared for another.
     """
     running = sorted(running_pods(pods, role), key=lambda pod: pod["spec"].get("nodeName") not in preferred_nodes)
     if role.name == DATABASE:
@@ -102,9 +103,9 @@ def flow_sources(plan: Plan, region: str) -> set[PolicyRole | None]:
 
 
 def namespace_of_test_pod(fleet: Fleet, role: PolicyRole | None) -> str:
-    """Return the namespace for a role's test pod: the role's own if it has no labels, else that of all test pods.
+    """Return the namespace for a role's test pod: the role's own if the role has no labels, else the shared one.
 
-    In the role's own namespace, a pod with the role's labels would become a backend of its Services.
+    In the role's own namespace, a pod with the role's labels would become a backend of the Services there.
     """
     policy = fleet.plan.policy
     return role.namespaces[0] if role and not role.labels else (policy and policy.namespace) or fleet.probe_namespace

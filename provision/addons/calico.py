@@ -171,7 +171,9 @@ def helm_values(plan: Plan, region: RegionPlan, *, has_routing_mode: bool) -> Ma
 
 
 def select_reflectors(region: RegionPlan, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
-    """Return the nodes that the plan names; else those with its label, filled up to two.
+    """Return a region's BGP route reflectors: the nodes that the plan names, or else those with the reflector label.
+
+    If fewer than two nodes have the label, other nodes are added to make two.
 
     Raises:
         ProvisionError: a named node does not exist.

@@ -126,7 +126,7 @@ class AddonCluster:
         return not result.returncode
 
     def wait_for_rollout(self, namespace: str, workload: str) -> None:
-        """Wait until the workload exists and is rolled out. Meanwhile log its namespace's pods, for the error."""
+        """Wait until the workload exists and is rolled out. Log its namespace's pods meanwhile, to debug a timeout."""
         command = self._kubectl("rollout", "status", workload, "-n", namespace, "--timeout=30s")
 
         def rolled_out() -> bool:

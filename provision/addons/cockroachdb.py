@@ -68,7 +68,7 @@ def install(cluster: AddonCluster) -> None:
 
 
 def initialize(cluster: AddonCluster) -> None:
-    """Run `cockroach init`, which the chart leaves out when it is given a join list. For one region only."""
+    """Run `cockroach init`, which the Helm chart skips when it is given a join list. Call it for one region only."""
     database = database_of(cluster.plan)
     namespace, client = database.namespace(cluster.region.name), f"deployment/{database.service}-client"
     if cluster.get("statefulset", database.service, "-n", namespace)["status"].get("readyReplicas"):

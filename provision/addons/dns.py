@@ -68,7 +68,9 @@ def _without_stub_zones(corefile: str) -> str:
 
 
 def config_map(corefile: str, zones: str) -> Manifest:
-    """Build the ConfigMap with the zones: coredns-custom on k3s and AKS, which overwrite their Corefile.
+    """Build the ConfigMap that adds the server blocks `zones` to CoreDNS.
+
+    It is `coredns-custom` on k3s and AKS, which overwrite changes to their Corefile, and otherwise `coredns`.
 
     Raises:
         ProvisionError: the Corefile has one of the zones already; CoreDNS would not start with it twice.

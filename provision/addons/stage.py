@@ -112,7 +112,7 @@ def check_design(environment: Environment, *, files: bool = True) -> None:
 def install_addons(
     environment: Environment, clusters: Sequence[ClusterHandle], folder: Path, runner: StepRunner
 ) -> None:
-    """Install the add-ons. Each step runs in all regions at once; running it all again resumes.
+    """Install the add-ons. Each step runs in all regions at once. Calling it again resumes a failed installation.
 
     Args:
         environment: the parsed environment file.

@@ -77,7 +77,10 @@ def _install_steps(cluster: ClusterSpec, remote: RemoteHost) -> Iterator[Step[No
 
 
 def _cluster_steps(cluster: ClusterSpec, builder: K3s | Kubeadm, remotes: Sequence[RemoteHost]) -> Iterator[Step[None]]:
-    """Yield the steps that add one node at a time: pod CIDRs follow that order, and etcd admits one learner."""
+    """Yield the steps that build a cluster, one node at a time.
+
+    Nodes join in turn, because pod CIDRs are allocated in joining order, and etcd admits only one learner at a time.
+    """
     distribution, first = cluster.distribution.value, remotes[0]
 
     def await_registration(index: int, step: StepContext) -> None:

@@ -13,7 +13,7 @@ _SERVERS = 3
 
 
 class K3s:
-    """Builds one cluster from prepared hosts. `kubeconfig` is the administrator's once `init` has run."""
+    """A builder of one k3s cluster on prepared hosts. After `init`, `kubeconfig` holds the admin kubeconfig."""
 
     def __init__(self, cluster: ClusterSpec, first: RemoteHost) -> None:
         self._cluster = cluster
@@ -28,7 +28,10 @@ class K3s:
         self.kubeconfig = yaml.safe_load(kubeconfig)
 
     def join(self, remote: RemoteHost, step: StepContext) -> None:
-        """Start k3s on a host: as a server on the first three (the first alone if there are fewer), else an agent."""
+        """Start k3s on a host, as a server or an agent.
+
+        The first three hosts are servers, or only the first host if the cluster has fewer than three.
+        """
         cluster, index = self._cluster, self._cluster.hosts.index(remote.host)
         # Two etcd members tolerate no more failures than one.
         is_server = index < (_SERVERS if len(cluster.hosts) >= _SERVERS else 1)

@@ -27,7 +27,7 @@ _TOKEN_TTL = timedelta(minutes=30)
 
 
 class Kubeadm:
-    """Builds one cluster from prepared hosts. `kubeconfig` is the administrator's once `init` has run."""
+    """A builder of one kubeadm cluster on prepared hosts. After `init`, `kubeconfig` holds the admin kubeconfig."""
 
     def __init__(self, cluster: ClusterSpec, first: RemoteHost) -> None:
         self._cluster = cluster
@@ -107,12 +107,12 @@ def _registration(cluster: ClusterSpec, host: Host) -> dict[str, Any]:
 
 
 def _node(cluster: ClusterSpec, host: Host) -> dict[str, Any]:
-    """Build a Node object with its pod CIDR already set.
+    """Build a Node object, to create before its host joins, with the pod CIDR, labels and placeholder resources.
 
-    The VPC may already route this pod CIDR, and kube-controller-manager may skip a block when it allocates one.
+    The pod CIDR is set because the VPC may already route it, and kube-controller-manager may allocate another block.
 
-    The kubelet does not add its `--node-labels` to an existing Node. It replaces the placeholder resources, but may
-    admit pods against its cached copy, and would reject them if that had none.
+    The labels are set because the kubelet does not add its `--node-labels` to an existing Node. The kubelet replaces
+    the resources, but may admit pods against its cached Node, and would reject them if that Node had no resources.
     """
     cidr = str(cluster.node_cidr(cluster.hosts.index(host)))
     metadata = {"name": host.name, "labels": cluster.labels(host)}

@@ -68,7 +68,7 @@ def _describe(client: Any, kind: str, command: str) -> list[Any]:
 def _query_gateways(client: Any, tables: list[Any]) -> dict[str, list[Any]]:
     """Read the NAT and transit gateways that these route tables use. Whatever AWS refuses to list is left out.
 
-    A denied request costs only the verdicts on paths through those gateways.
+    A denied request only prevents the verdicts on paths through those gateways.
     """
     resources: dict[str, list[Any]] = {TRANSIT_ROUTES: []}
     for key, (kind, command) in GATEWAY_COMMANDS.items():

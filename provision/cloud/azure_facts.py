@@ -127,8 +127,8 @@ class _AzureRegion:
     def virtual_network_cidrs(self) -> tuple[IPv4Network, ...]:
         """The CIDRs of the VirtualNetwork service tag.
 
-        Azure includes prefixes routed to a virtual appliance, even 0.0.0.0/0. Unlike Azure, this also includes unpeered
-        regions, so that a missing peering is not reported as closed ports too.
+        As in Azure, they include prefixes routed to a virtual appliance, even 0.0.0.0/0. Unlike in Azure, they also
+        include unpeered regions, so that a missing peering is not also reported as closed ports.
         """
         peers = [peering for peering in self.peerings if peering["peeringState"] == CONNECTED]
         return tuple(
@@ -366,7 +366,8 @@ def _inbound(rules: Iterable[Json]) -> Iterator[Json]:
 def _security_rules(region: _AzureRegion, group: str, rule: Json, *, builtin: bool) -> Iterator[SecurityRule]:
     """Convert an NSG rule to one `SecurityRule` per destination port range.
 
-    A rule limited to some nodes or source ports is kept if it allows and dropped if it denies. `_rule_gaps` reports it.
+    If the rule applies only to some nodes or source ports, an Allow rule is kept and a Deny rule is omitted.
+    `_rule_gaps` reports such rules as gaps.
     """
     allow = rule["access"].lower() == "allow"
     matches = _destination_matches(region, group, rule)
@@ -443,7 +444,7 @@ def _id(resource: Json | None) -> str:
 
 
 def _values(item: Json, key: str) -> list[str]:
-    """Return the values of both the singular and the plural form of a key."""
+    """Return an item's values under both `key` and its plural, such as `addressPrefix` and `addressPrefixes`."""
     plural = f"{key}es" if key.endswith("x") else f"{key}s"
     return [value for value in (item.get(key), *(item.get(plural) or ())) if value]
 

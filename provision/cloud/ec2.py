@@ -85,7 +85,7 @@ def client(service: str, region: str) -> Any:
 def require_lasting_credentials(until: datetime) -> None:
     """Raise `ProvisionError` unless the AWS credentials are known to stay valid until the time `until`.
 
-    Call it after a request, for which the SDK renews the credentials that it can.
+    Call it after an AWS request, because the SDK refreshes renewable credentials when it makes a request.
     """
     with _session_lock:
         credentials = _session().get_credentials()

@@ -37,7 +37,10 @@ def parsing(cloud: str) -> Iterator[None]:
 
 
 def match_planned_cidr(plan: RegionPlan, cidrs: Collection[IPv4Network]) -> IPv4Network | None:
-    """Return the VPC CIDR that overlaps the node subnet, else the planned VPC CIDR; None for an unrelated VPC."""
+    """Return the one of a VPC's `cidrs` that overlaps the region's node subnet or, failing that, its planned VPC.
+
+    Return None if none does, which means that the VPC is unrelated to the plan.
+    """
     planned = plan.node_cidrs + plan.networks[:1]  # unrelated VPCs often reuse a secondary CIDR, such as 100.64.0.0/16
     return next((cidr for network in planned for cidr in cidrs if cidr.overlaps(network)), None)
 

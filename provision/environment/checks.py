@@ -473,7 +473,10 @@ def _selects_by_node_cidr(environment: Environment) -> str:
 
 
 def _pods_share_vpc(environment: Environment, region: RegionPlan) -> bool:
-    """Return whether a region's pod CIDR may overlap its VPC: unencapsulated, and in node subnets only as /32s."""
+    """Return whether a region's pod CIDR is allowed to overlap its VPC.
+
+    That requires no encapsulation. If the CIDR overlaps a node subnet, pod addresses must also be allocated as /32s.
+    """
     return environment.encapsulation is Encapsulation.NONE and (
         region.block_size == ADDRESS_BITS or not overlaps(region.pod_cidrs, *region.node_cidrs)
     )

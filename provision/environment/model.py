@@ -64,7 +64,7 @@ class Environment(Plan, kw_only=True):
 
     @classmethod
     def from_plan(cls, plan: Plan, **access: Any) -> Self:
-        """Return the environment with this plan and the other keys in `access`."""
+        """Return an Environment with the fields of `plan`. `access` gives the other fields, such as `provider`."""
         return cls(**{field.name: getattr(plan, field.name) for field in fields(Plan)}, **access)
 
     def plan(self) -> Plan:
@@ -87,7 +87,10 @@ class Environment(Plan, kw_only=True):
 
     @property
     def access_tier(self) -> Tier:
-        """The access tier: `tier` if set; else probes (or node-access if needed) when attached, otherwise secrets."""
+        """The access tier: `tier` if set, otherwise a default that depends on the provider.
+
+        For provider attach it is probes, or node-access if a `probes` setting needs that. For the others it is secrets.
+        """
         if self.tier:
             return DECLARABLE[self.tier]
         if not isinstance(self.provider, AttachSettings):

@@ -55,7 +55,7 @@ def _check_generated_keys(environment: Environment) -> Iterator[Problem]:
 
 
 def _check_provisionable(environment: Environment) -> Iterator[Problem]:
-    """Reject the designs that can be verified but not created."""
+    """Yield an error for each region setting that only existing clusters support, such as several pod CIDRs."""
     for index, region in enumerate(environment.regions):
         per_pod = region.block_size == ADDRESS_BITS and environment.encapsulation is Encapsulation.NONE
         for key, feature, used in (
@@ -91,7 +91,10 @@ def _check_distribution(environment: Environment, provider: ProvisionedSettings)
 
 
 def _check_version(version: str) -> Iterator[Problem]:
-    """Reject a release whose requirements are unknown; it could fail only after the machines were created."""
+    """Yield an error if meshproof does not know what this Kubernetes version requires of a host.
+
+    Otherwise the installation could fail only after the machines were created.
+    """
     at, oldest, newest = ("provider", "kubernetes_version"), RELEASES[0].name, RELEASES[-1].name
     attach = "create the clusters yourself and use provider attach"
     try:

@@ -16,7 +16,7 @@ SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs/reference/environment.
 
 
 class _FileSchema(GenerateJsonSchema):
-    """Renders defaults in the environment file's notation."""
+    """A JSON schema generator that writes default values in the environment file's notation."""
 
     def get_default_value(self, schema: Any) -> Any:
         """Return a key's default for the JSON schema; NoDefault for a whole section or an empty list."""

@@ -12,9 +12,9 @@ from meshproof.provision.incluster.api import request
 
 
 def restore(path: str, replicas: int, uid: str, generation: int) -> None:
-    """Scale the workload at the API `path` to `replicas` if it is at zero and still has this UID. Raises OSError.
+    """Scale the workload at the API `path` to `replicas` if it is at zero and still has this UID.
 
-    A conflict raises it too. If the workload's generation is no longer `generation`, the edit is logged.
+    If its generation is no longer `generation`, log that it was edited. Raises OSError, also on 409 Conflict.
     """
     scale = request("GET", f"{path}/scale")  # first, so that its resourceVersion also protects the next request
     metadata = request("GET", path)["metadata"]

@@ -31,7 +31,10 @@ class OutageRequest:
 
 
 class RollbackRemark(str):
-    """A rollback's message that somebody else edited the workload. Unlike its other messages, it is reported."""
+    """A rollback's result line which says that somebody else edited the workload during the outage.
+
+    Unlike a result line that is a plain `str`, it appears in the report.
+    """
 
     __slots__ = ()
 

@@ -80,7 +80,10 @@ class DenyEntries:
         ec2.step.wait_for("the deny entries", lambda: self._present(ec2) == self.entries)
 
     def apply(self) -> str:
-        """Delete the entries, but not another entry that has taken one's rule number. Raises `OutageError`."""
+        """Delete the deny entries from the network ACLs. Raises `OutageError`.
+
+        A different entry that now has the same rule number is left alone.
+        """
 
         def deleted(ec2: Ec2) -> bool:
             present = self._present(ec2)
@@ -113,7 +116,7 @@ class DenyEntries:
 
 @dataclass(frozen=True)
 class AwsOutages:
-    """Plans power and isolation outages of the EC2 instances that are opted in by a tag with the plan's name."""
+    """Plans power and isolation outages of the EC2 instances tagged `meshproof-outages=<the plan's name>`."""
 
     plan: Plan
     account: str

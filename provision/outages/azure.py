@@ -39,7 +39,7 @@ Tags = dict[str, dict[str, str]]
 
 @dataclass(frozen=True)
 class StoppedMachines:
-    """VMs to start again, by resource id."""
+    """The rollback of a power outage on Azure. `machines` has the resource ids of the VMs to start again."""
 
     kind: ClassVar[str] = "azure-vms"
     actions: ClassVar[tuple[str, ...]] = ("Microsoft.Compute/virtualMachines/start/action", _WRITE_TAGS)
@@ -112,7 +112,7 @@ class DeletedPeerings:
 
 @dataclass(frozen=True)
 class AzureOutages:
-    """Outages of the VMs and VNets that carry the opt-in tag with the plan's name."""
+    """Plans power and isolation outages of the VMs and VNets tagged `meshproof-outages=<the plan's name>`."""
 
     plan: Plan
     subscription: str
@@ -225,7 +225,10 @@ def _update_tags(operation: str, tags: Tags, az: Az) -> None:
 
 
 def _peering_tag(remote_vnet: str) -> str:
-    """Return the tag name for the peering with a VNet, whose id may be longer than a tag's value."""
+    """Return the name of the Azure tag that records the peering with a remote VNet.
+
+    The name holds a hash of the VNet's id, because the id may be too long even for a tag's value.
+    """
     return f"{ROLLBACK_TAG}-{sha256(remote_vnet.lower().encode()).hexdigest()[:12]}"
 
 

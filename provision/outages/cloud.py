@@ -27,7 +27,10 @@ def run_steps[T](name: str, actions: dict[str, Callable[[StepContext], T]]) -> l
 
 
 def require_nodes(plan: Plan, name: str, addresses: Iterable[str]) -> None:
-    """Raise `OutageError` unless the private addresses of the opted-in, running machines fit the region's plan."""
+    """Raise `OutageError` unless `addresses` match the planned node count and node CIDRs of the region `name`.
+
+    `addresses` are the private IPs of the running machines that are tagged as allowing outages.
+    """
     region, running = plan.region(name), sorted(addresses)
     if len(running) != region.node_count or not all(
         covers(region.node_cidrs, IPv4Address(address)) for address in running

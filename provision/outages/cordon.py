@@ -17,7 +17,7 @@ CORDONED = "meshproof/cordoned"
 
 @dataclass(frozen=True)
 class UncordonNode:
-    """The rollback for a cordoned node. `token` is the value of its annotation, and is unique to that cordon."""
+    """The rollback for a cordoned node. `token` is the unique value with which the cordon annotated the Node."""
 
     kind: ClassVar[str] = "schedulable"
 
@@ -68,6 +68,9 @@ def plan_cordon(handle: ClusterHandle, node: str) -> OutageSteps:
 
 
 def _read_node(api: Cluster, node: str) -> KubeObject:
-    """Return the Node; an empty one if it does not exist. The verifier may list nodes, but not get them."""
+    """Return the Node; an empty one if it does not exist.
+
+    This sends a list request, because the verifier's RBAC rules allow `list` on nodes but not `get`.
+    """
     nodes = api.get(NODES, fieldSelector=f"metadata.name={node}")["items"]
     return dict(nodes[0]) if nodes else {"metadata": {}, "spec": {}}

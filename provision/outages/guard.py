@@ -142,7 +142,10 @@ class Guard:
             return lines
 
     def abort(self) -> None:
-        """Apply the rollbacks during `begin`. They stay recorded for `heal`, because the injection may change more."""
+        """Apply the fault's rollbacks while another thread is still in `begin`.
+
+        They stay recorded so that `heal` applies them again, because the injection may still make changes.
+        """
         if steps := self._steps:
             for rollback in steps.rollbacks:
                 with ignore_errors("rolling back during the injection", OutageError):

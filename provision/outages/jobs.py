@@ -59,7 +59,7 @@ def find_job(api: Cluster, namespace: str, name: str) -> KubeObject:
 
 
 def delete_job(api: Cluster, namespace: str, name: str) -> None:
-    """Delete an outage's Job and all that it owns. A Job without its label is left alone. Raises ApiError."""
+    """Delete an outage's Job and all that it owns, if a Job has the outage label `name`. Raises ApiError."""
     if find_job(api, namespace, name):
         api.delete(f"{jobs_path(namespace)}/{name}")
 

@@ -236,7 +236,7 @@ def journal_of(fleet: Fleet) -> Journal:
 
 
 def run_journal(fleet: Fleet, run: str) -> Journal:
-    """Return the journal that records how to delete one run's probe pods. Each has its own, as runs may overlap."""
+    """Return the journal that records how to delete a run's probe pods. There is one per run, as runs can overlap."""
     return Journal(journal_of(fleet).path.with_suffix(RUNS_SUFFIX) / f"{run}.json")
 
 

@@ -204,7 +204,8 @@ class KubernetesOutages:
 def with_verified_pods(fleet: Fleet, planner: OutagePlanner) -> OutagePlanner:
     """Wrap the planner of a power loss or partition, adding safety checks and a trial restart of database pods.
 
-    After a power loss, Kubernetes restarts or replaces them, as after a deletion.
+    For a power loss, the checks include that the region's database pods would be recreated with their data, because
+    Kubernetes may replace them afterwards.
     """
 
     def verify_targets(request: OutageRequest) -> list[Established]:

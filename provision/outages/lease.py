@@ -87,7 +87,7 @@ class DisruptionLease:
             yield
 
     def confirm(self, until: datetime, within: timedelta = API_TIMEOUT) -> None:
-        """Renew every Lease. Raises OutageError unless all are still held, with credentials that last `until`."""
+        """Renew every Lease. Raises OutageError if one is no longer held, or credentials expire before `until`."""
 
         def confirm_in(handle: ClusterHandle) -> None:
             with connected(handle, OutageError) as api:
@@ -161,7 +161,10 @@ class DisruptionLease:
                     self._write(api)
 
     def _release(self, handle: ClusterHandle) -> None:
-        """Delete the Lease unless it has rollbacks. One that stays expires, and its next holder applies them."""
+        """Delete a cluster's Lease, unless it still records rollbacks.
+
+        Such a Lease is left to expire, and its next holder applies the rollbacks.
+        """
         with ignore_errors("releasing the Lease", OutageError), connected(handle, OutageError) as api:
             _when_available(partial(self._delete_unless_needed, api), RENEW_INTERVAL)
 
@@ -177,7 +180,7 @@ class DisruptionLease:
         _when_available(partial(self._write, api, edit), within)
 
     def _write(self, api: Cluster, edit: Callable[[list[KubeObject]], list[KubeObject]] = list) -> KubeObject:
-        """Renew the Lease and edit its records, provided that nobody has changed it since it was read."""
+        """Renew the Lease and apply `edit` to its list of rollbacks. A concurrent change makes the update fail."""
         lease = _read(api)
         if _holder_of(lease) != self._holder:
             raise OutageError(
@@ -198,7 +201,7 @@ def read_lease(handle: ClusterHandle, within: timedelta = timedelta(0)) -> KubeO
 
 
 def lease_in_use(api: Cluster) -> str:
-    """Return a line if a cluster's outage Lease has a holder or rollbacks, and otherwise "". Raises ApiError."""
+    """Return a message that a cluster's outage Lease is held or has rollbacks; otherwise "". Raises ApiError."""
     lease = _read(api)
     if holder := _holder_of(lease):
         return f"{_describe(api.region)} is held by {holder}"
@@ -208,9 +211,10 @@ def lease_in_use(api: Cluster) -> str:
 
 
 def rollbacks_in(lease: KubeObject, handle: ClusterHandle, *, expired: bool = False) -> list[Rollback | OutageError]:
-    """Return a Lease's rollbacks, with an error in place of each invalid one. Raises OutageError if it has no list.
+    """Return the rollbacks recorded in a Lease, with an error in place of each invalid one.
 
-    With `expired`, they include the deletion of its holder's pods.
+    With `expired`, add a rollback that deletes the probe pods of the run that held the Lease.
+    Raises OutageError if the Lease's rollback annotation is not a JSON list.
     """
     records = _inherited_records(lease, handle.region) if expired else _records(lease, handle.region)
     return [_from_record(record, handle) for record in records]

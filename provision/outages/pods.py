@@ -140,7 +140,10 @@ def require_secrets(fleet: Fleet, targets: Iterable[TargetPods]) -> list[Establi
 
 
 def require_rest(fleet: Fleet, *, lost: Collection[str] = ()) -> list[Established]:
-    """Raise OutageError if a rollout, scale-down, drain or eviction may stop a database pod outside `lost`."""
+    """Raise OutageError if a rollout, scale-down, drain or eviction may stop a database pod.
+
+    The regions in `lost` are not checked. Return the confirmed preconditions.
+    """
     established = []
     for handle in fleet.clusters:
         if handle.region not in lost:
@@ -293,9 +296,9 @@ def _not_stopped(targets: TargetPods) -> list[KubeObject]:
 
 
 def _confirm_death(shell: ExecStream, deadline: float, handle: ClusterHandle, pod: KubeObject, container: str) -> None:
-    """Raise OutageError unless the container died. It would otherwise get SIGTERM next, and drain.
+    """Raise OutageError unless the kill ended the container, which would otherwise shut down gracefully on SIGTERM.
 
-    The shell's exit code is known at once. The pod's status lags, and by then the container has restarted.
+    The shell's exit code is checked first, because the pod's status shows the kill only after the container restarts.
     """
     try:
         result = shell.wait(deadline)

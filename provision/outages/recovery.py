@@ -74,7 +74,7 @@ def cloud_outages(fleet: Fleet) -> CloudOutages:
 
 @dataclass(frozen=True)
 class _Record:
-    """A rollback, the function that removes it from where it is stored, and the command with which a user does that."""
+    """A stored rollback, with the function (`forget`) and the user's command (`drop_command`) that delete it."""
 
     rollback: Rollback
     forget: Callable[[], object]
@@ -121,7 +121,10 @@ class Recovery:
 
     @contextmanager
     def attempt(self, drop_command: str = "") -> Iterator[None]:
-        """Catch an OutageError of the block, and append it to `errors` with `drop_command` in its remedy."""
+        """Catch an OutageError of the block, and append it to `errors`.
+
+        `drop_command`, with which a user can discard the rollback's record, is added to the error's remedy.
+        """
         try:
             yield
         except OutageError as error:
@@ -176,7 +179,10 @@ class Recovery:
             self._apply_all(lease.pending(handle), lease, handle)
 
     def require_database(self, fleet: Fleet) -> None:
-        """Add an error for each region whose database pods are not all Ready. A deleted pod leaves no record."""
+        """Add an error to `errors` for each region whose database pods are not all Ready.
+
+        An outage that only deletes a pod records no rollback, so nothing else would show that the pod has not returned.
+        """
         wait = partial(_wait_for_database, fleet, within=READY_TIMEOUT if self.healed else timedelta(0))
         self.errors += (error for _, error in map_concurrently(wait, fleet.clusters, catch=OutageError) if error)
 

@@ -79,9 +79,10 @@ class RestoreReplicas:
             return self._describe(self._read(api), "would be scaled back")
 
     def apply(self) -> str:
-        """Restore the replicas if the same workload is at zero, and delete the timer. Raises OutageError.
+        """Restore the replicas if the same workload is at zero, and delete the timer Job. Raises OutageError.
 
-        An edit does not prevent that: `kubectl rollout restart` is a natural response to the outage's alerts.
+        This is done even if someone edited the workload, as `kubectl rollout restart` is a natural response to the
+        outage's alerts.
         """
 
         def restore() -> KubeObject:

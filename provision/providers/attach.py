@@ -104,7 +104,10 @@ class AttachProvider:
         """Do nothing: the probe runtime removes its own objects."""
 
     def outages(self, guard: Guard) -> Outages:
-        """Return the injector of cloud and Kubernetes outages. For isolation it prefers Kubernetes, for its timer."""
+        """Return the injector of cloud and Kubernetes outages.
+
+        If both can isolate a region, Kubernetes is used, because its outage ends by itself after a timeout.
+        """
         return GuardedOutages(guard, cloud_planners(guard.fleet) | KubernetesOutages(guard.fleet).planners)
 
     def networks(self, fleet: Fleet) -> CloudNetworks:

@@ -241,9 +241,9 @@ def scaling_note(topology: LabTopology, budgets: Budgets) -> tuple[tuple[str, st
 
 
 def with_scaled_defaults(topology: LabTopology, budgets: Budgets) -> Budgets:
-    """Return the budgets with the lab's scaled defaults marked, so that they do not count as declared limits.
+    """Return the budgets, with the defaults that the lab scaled for a slow host marked as not declared.
 
-    The same budgets are then declared, and can fail the gate, on every host.
+    The set of declared budgets, which can fail the gate, is then the same whatever the host's speed.
     """
     unscaled = replace(topology, slowdown=1.0).budgets
     if budgets == topology.budgets:  # scaling can turn a limit of the lab into the default value

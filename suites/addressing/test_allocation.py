@@ -231,7 +231,7 @@ def _may_overlap(plan: Plan, outer: _CidrUse, inner: _CidrUse) -> bool:
 
 
 def _separate(plan: Plan, outer: _CidrUse, inner: _CidrUse, pools: Mapping[_CidrUse, str]) -> str:
-    """Return advice on what to check about two overlapping CIDRs. If only one is planned, the other has to change."""
+    """Return advice on what to check about two overlapping CIDRs. It names the unplanned CIDR, if only one is."""
     kept, changed = (outer, inner) if _is_planned(plan, outer) else (inner, outer)
     cidr, (region, kind) = changed
     avoided = "{}, the {} of {}".format(kept[0], *reversed(kept[1]))
@@ -519,7 +519,7 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
 
 
 def _obstacles(inventory: Inventory) -> Iterator[Finding]:
-    """Yield gaps for the nodes on which no probe pod could run, one per region and kind of reason."""
+    """Yield gaps for the nodes on which no probe pod could run, one gap per region and suggested next check."""
     alike = grouped(((gap.region, gap.next_check), gap) for gap in inventory.obstacles)
     for (region, next_check), gaps in alike.items():
         yield Finding(
@@ -583,7 +583,7 @@ def _wrong_count(region: RegionPlan, registered: list[Node]) -> Iterator[Finding
 
 
 def _shortage(region: RegionPlan, registered: list[Node], unprobed: int) -> str:
-    """Describe a region that has too many `unprobed` nodes or too few Ready ones; otherwise return ""."""
+    """Describe a region that has too few Ready nodes, or too many without a probe pod (`unprobed`); else ""."""
     if unprobed > max(1, MAX_ABSENT_SHARE * len(registered)):
         return f"{unprobed} of the {len(registered)} nodes of {region.name} are affected, over {MAX_ABSENT_SHARE:.0%}"
     ready = sum(node.ready for node in registered)
@@ -608,7 +608,10 @@ def _unprobed(subject: str, problem: Problem, consequence: str) -> Finding:
 
 
 def _nodes_with_identity(inventory: Inventory) -> list[Node]:
-    """Return the verified nodes, and faulty ones with an InternalIP, which may return with that name and address."""
+    """Return the verified nodes, plus the absent nodes that have an InternalIP.
+
+    An absent node may come back with the same name and address.
+    """
     absent = [exclusion.node for exclusion in inventory.excluded_nodes if exclusion.problem]
     return [*inventory.nodes, *(node for node in absent if node.internal_ip)]
 

@@ -167,7 +167,11 @@ def test_datastores_reject_unauthorized_clients(plan: Plan, federation: Federati
 
 
 def _check_rejected(subject: str, trials: Sequence[AccessTrial], control_passed: set[tuple[str, str]]) -> Findings:
-    """Check that a datastore rejected all `trials`. That is a gap unless valid credentials worked from that region."""
+    """Check that a datastore rejected all the connection attempts in `trials`.
+
+    A rejection counts only if valid credentials worked on the same path; otherwise the result is a gap.
+    `control_passed` has those paths, as (datastore's region, client's region).
+    """
     if not trials:
         return Findings(gaps=[Finding(subject, "a connection attempt", "not attempted")])
     accepted = [trial for trial in trials if trial.allowed]
@@ -342,7 +346,7 @@ def _quorum_at_risk(region: str, servers: Sequence[Node]) -> Iterator[Finding]:
 
 
 def _severity(trial: AccessTrial) -> tuple[bool, bool]:
-    """Return a sort key for access trials: as expected, then unknown, then a denied read or an allowed write."""
+    """Return a key that sorts access trials from best to worst: as expected, unknown, denied read or allowed write."""
     return trial.allowed is (trial.access is AccessKind.WRITE), trial.allowed is None
 
 

@@ -242,7 +242,10 @@ def _down_replicas(item: Component, down: Sequence[Down]) -> list[Finding]:
 
 
 def _down_component(item: Component, down: Down) -> Finding:
-    """Return the finding that says why a replica of a CNI workload is down. Its subject text is stable for waivers."""
+    """Return the finding that says why a replica of a CNI workload is down.
+
+    The text of its subject has no pod name, so that a waiver still matches after the pod is replaced.
+    """
     if item.name not in NEWEST_RELEASES:
         finding = down_finding(_subject(item), down, symptom_of="NET-POD-006")
         return replace(finding, effects=CONTROLLER_EFFECTS) if item.name == "cilium-operator" else finding
@@ -413,7 +416,7 @@ def _health_problem(item: Component) -> Finding | None:
 
 
 def _problem_layer(item: Component) -> Layer:
-    """Attribute readiness failures that mention BGP to the session layer."""
+    """Return the layer of a component's problem: session if its message mentions BGP, otherwise control."""
     return Layer.SESSION if re.search(r"\bBGP\b", item.message) else Layer.CONTROL
 
 

@@ -116,9 +116,10 @@ def create_pod_during_outage(
     *,
     initially_false: bool = False,
 ) -> None:
-    """Create a pod while its control plane is down, and wait for `condition(pod)` on remote nodes after recovery.
+    """Create a pod while its region's mesh control plane is down, and check that remote nodes catch up afterwards.
 
-    With `initially_false`, the condition must not hold during the outage, because a stale entry would prove nothing.
+    They have caught up when `condition(pod)` holds on them. With `initially_false`, the condition must not hold during
+    the outage, because a stale entry for the pod's IP would prove nothing.
     """
     region = plan.regions[-1]
     control_pod = churn.probe_pods(on_host=False, inside=region.name)[-1]

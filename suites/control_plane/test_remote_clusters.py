@@ -138,7 +138,8 @@ def _unplanned_clusters(
 ) -> Iterator[Finding]:
     """Yield a finding for each remote cluster that `region` has configured, but that the plan does not have.
 
-    A region that was added to the mesh does not explain a name that only some clusters have.
+    The finding is marked `Unplanned` (the plan may lack a new region) only if every cluster with remote clusters has
+    that name too.
     """
     for name in sorted(settings[region.name].keys() - expected - {mesh_name(region)}):
         is_in_all = all(name in present for present in settings.values() if present)
@@ -229,9 +230,10 @@ def _closed_endpoints(plan: Plan, inventory: Inventory, conclusive: Sequence[Dat
 
 
 def _spare_endpoints(inventory: Inventory, probes: Sequence[DatastoreProbe]) -> set[tuple[NodeKey, str, str]]:
-    """Return (node, remote, ADDRESS:PORT) for unused datastore addresses, if one that is a node's IP works.
+    """Return (probing node, remote cluster, ADDRESS:PORT) for each datastore address that is configured but unused.
 
-    An address is in use if a node has it, or if it accepts any connection, as a load balancer does.
+    An address is unused if no node has it and, unlike a load balancer, it accepts no connection. It is listed only if
+    the probing node reached the same datastore at a node's IP.
     """
     addresses = {node.internal_ip for node in inventory.registered_nodes}
     opened = [probe for probe in probes if probe.outcome is ProbeOutcome.OPEN]
@@ -421,7 +423,10 @@ def test_connections_reach_all_clusters(plan: Plan, federation: Federation) -> V
 
 
 def _regions_to_reach(plan: Plan, federation: Federation, trial: LoadBalancingTrial) -> list[RegionPlan]:
-    """Return the regions whose backends a client must reach: its own and connected ones, if their pods answer it."""
+    """Return the regions whose backends a client must reach through a global Service.
+
+    They are the client's own region and the connected ones, limited to those whose pods the client reaches directly.
+    """
     connected = ready_remotes(federation.remotes, trial.region, trial.node)
     if federation.without_agents:
         connected = frozenset(map(mesh_name, plan.regions))
@@ -512,7 +517,10 @@ def delete_backend(
 
 
 def connected_observers(federation: Federation, region: RegionPlan, observers: Sequence[ProbePod]) -> list[ProbePod]:
-    """Return the probe pods whose agent has a ready Cluster Mesh connection to `region`; MESH-CP-002 reports others."""
+    """Return the probe pods whose node's Cilium agent has a ready Cluster Mesh connection to `region`.
+
+    MESH-CP-002 reports the agents that have none.
+    """
     return [
         observer
         for observer in observers

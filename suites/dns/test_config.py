@@ -121,7 +121,10 @@ def _with_correction(plan: Plan, dns: Dns, client: str, finding: Finding) -> Fin
 
 
 def _is_cluster_address(dns: Dns, address: IPv4Address) -> bool:
-    """Return whether an address belongs to any cluster's DNS Service or pod. Another may be a resolver that is down."""
+    """Return whether an address belongs to a DNS Service or DNS pod of any cluster.
+
+    Any other address may be that of an external resolver, even if it does not answer.
+    """
     return address in {frontend.address for frontend in dns.frontends} | {server.address for server in dns.servers}
 
 
@@ -425,7 +428,8 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
 def _check_upstream_samples(plan: Plan, dns: Dns) -> Findings:
     """Check the repeated queries to each zone's upstreams, attributing failures to a faulty DNS pod of that zone.
 
-    Samples are small, so a faulty pod may show for only one client. A client with no response at all has its own fault.
+    That is done even if only one client saw failures, because samples are small. It is not done for a client that got
+    no response at all, which points to a separate fault.
     """
     faulty = regions_with_faulty_server(plan, dns.samples)
     by_zone = grouped((sample.zone, sample) for sample in dns.samples if sample.kind is SampleKind.UPSTREAM)
@@ -494,7 +498,7 @@ def _virtual_ips(frontends: Sequence[DnsFrontend]) -> set[IPv4Address]:
 
 
 def _has_virtual_ip(dns: Dns, owner: str, upstreams: set[IPv4Address], frontends: Sequence[DnsFrontend]) -> bool:
-    """Return whether an upstream is a ClusterIP or a load balancer of the owner, or may be one."""
+    """Return whether any upstream is, or may be, a ClusterIP or a load balancer of the region `owner`."""
     if upstreams & _virtual_ips(frontends):
         return True
     return any(_may_be_load_balancer(dns, owner, address) for address in upstreams)
@@ -634,7 +638,7 @@ def _format_upstreams(forward: Forward) -> str:
 
 
 def _frontends(plan: Plan, dns: Dns, region: str) -> list[DnsFrontend]:
-    """Return the DNS frontends of a region that other regions can use."""
+    """Return the addresses at which a region's Services expose DNS, limited to those that other regions can use."""
     return [
         frontend
         for frontend in dns.frontends
@@ -791,7 +795,8 @@ class _RemoteZone:
     def _uses_intermediary(self, forward: Forward) -> bool:
         """Return whether the zone resolves although no upstream belongs to a cluster.
 
-        The upstreams are then a resolver or a load balancer that no Service describes. A silent one is stale.
+        The upstreams are then a resolver or a load balancer that no Service describes. Each must answer a direct
+        query; otherwise it is taken to be a stale address, and the result is False.
         """
         known = {frontend.address for frontend in self.dns.frontends} | {server.address for server in self.dns.servers}
         direct = _direct_responses(self.dns)
@@ -840,7 +845,10 @@ class _RemoteZone:
         return found
 
     def _check_upstream_address(self, path: str, forward: Forward, target: tuple[IPv4Address, int]) -> Findings:
-        """Check that an upstream is a current DNS address of `owner`. A DNS pod IP beside one is only a remark."""
+        """Check that the upstream `target` is a current DNS Service address of the region `owner`.
+
+        The IP of one of that region's DNS pods is only a remark if `forward` also lists a current address.
+        """
         usable = {(frontend.address, frontend.port) for frontend in _frontends(self.plan, self.dns, self.owner)}
         if not usable or target in usable:
             return Findings()

@@ -114,7 +114,8 @@ def _missing_public_services(plan: Plan, dns: Dns, responses: Iterable[DnsRespon
 def _check_records(plan: Plan, dns: Dns, responses: Sequence[DnsResponse]) -> list[Finding]:
     """Return findings for wrong DNS answers for database names, grouped by client region and zone.
 
-    NXDOMAIN for a headless Service without pods is reported with an empty `refutes`.
+    A finding that is only about NXDOMAIN for a headless Service without pods has an empty `refutes`, so it turns none
+    of the six answers to no.
     """
     with_pods = {member.region for member in dns.members}
 
@@ -143,7 +144,10 @@ def _wrong_records(plan: Plan, dns: Dns, responses: Iterable[DnsResponse]) -> It
 
 
 class _ExpectedRecords:
-    """The DNS records that the database's pods and Services should have. A comparison yields one deviation at most."""
+    """The DNS records that the database's pods and Services should have.
+
+    Each `compare_` method yields at most one deviation for a DNS response.
+    """
 
     def __init__(self, plan: Plan, dns: Dns) -> None:
         self.plan = plan
@@ -430,7 +434,10 @@ def _missing_headless_services(plan: Plan, dns: Dns, services: Iterable[Database
 
 
 def _is_named_by(member: DatabasePodDns, service: str) -> bool:
-    """Return whether a database pod has `service` as its subdomain. If not, the environment file has the wrong name."""
+    """Return whether a database pod has `service` as its subdomain.
+
+    If it does not, the environment file names the wrong headless Service.
+    """
     return member.spec.subdomain == service if member.spec else f".{service}." in member.full_name
 
 
@@ -461,7 +468,10 @@ def test_nonexistent_names_return_nxdomain(plan: Plan, dns: Dns) -> Verdict:
 
 
 def _check_denials(responses: Iterable[DnsResponse], limit: timedelta) -> Findings:
-    """Check that each response is NXDOMAIN within `limit`. A late or missing one is a gap if its control failed."""
+    """Check that each DNS response is NXDOMAIN within `limit`.
+
+    A late or missing response is a gap, not a violation, if the positive control of its query failed too.
+    """
     expected = f"NXDOMAIN within {limit.total_seconds():g} s"
     deviations: list[Deviation] = []
     gaps = []

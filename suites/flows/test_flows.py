@@ -24,7 +24,10 @@ _NO_CLOSED_FLOW = skips.not_applicable_if(
 
 
 def _unlike_sender(state: str, fleet: Fleet, policies: Policies) -> Verdict | None:
-    """Return an inconclusive verdict if a flow expected to be `state` starts at the database and no pod can send it."""
+    """Return an inconclusive verdict if a flow starts at the database, but no pod is available to send it.
+
+    Only the flows whose `expect` is `state` (open or closed) are considered. Otherwise return None.
+    """
     roles = {flow.name: fleet.plan.source_role(flow) for flow in fleet.plan.flows if flow.expect == state}
     names = [name for name, role in roles.items() if role and role.name == DATABASE]
     if names and (skip := skips.no_database_sender(fleet, policies)):
@@ -75,7 +78,10 @@ def _undecided_flows(flows: Flows, verdicts: Iterable[FlowVerdict], state: str) 
 
 
 def _target_region_gaps(plan: Plan, flows: Flows, declared: Iterable[DeclaredFlow]) -> Iterator[Finding]:
-    """Yield each declared flow's gaps in the regions that are not among its sources, and therefore have no verdict."""
+    """Yield each declared flow's gaps in regions other than its source regions.
+
+    A flow has a verdict only per source region, so no verdict reports these gaps.
+    """
     for flow in declared:
         for gap in flows.gaps:
             if gap.flow == flow.name and gap.region not in plan.source_regions(flow):

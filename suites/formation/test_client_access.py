@@ -123,7 +123,10 @@ def _unplanned_primary(plan: Plan, database: Database) -> Unplanned | None:
 
 
 def _check_clients(region: str, gateways: Sequence[Gateway], primary: Unplanned | None, *, has_gaps: bool) -> Findings:
-    """Check that a read and a write succeeded in a region. A missing result is a gap, unless there is another gap."""
+    """Check that a read and a write succeeded in a region.
+
+    A missing result is reported as a gap, unless `has_gaps` is set or this check has already found a gap.
+    """
     subject = "clients in " + RegionRef(region)
     detail, code = _first_error(gateways)
     results = _outcomes_by_operation(gateways)

@@ -129,7 +129,10 @@ def _liveness_gaps(plan: Plan, database: Database) -> Iterator[Finding]:
 
 
 def _surplus_nodes(plan: Plan, live: Iterable[DatabaseNode]) -> Iterator[Finding]:
-    """Yield a finding for each region with more live nodes than planned. They do not make the database unhealthy."""
+    """Yield a finding for each region with more live database nodes than planned.
+
+    Such a finding does not mark the database as unhealthy.
+    """
     counts = Counter(region_of_node(plan, node) for node in live)
     for region in plan.regions:
         planned = database_of(plan).replicas_in(region.name)
@@ -276,9 +279,10 @@ def _regions_without_nodes(database: Database, nodes: Iterable[DatabaseNode]) ->
 
 
 def _describe_other_localities(plan: Plan, nodes: Iterable[DatabaseNode]) -> Finding:
-    """Return the finding for localities that name no planned region: an advisory, unless two regions share one.
+    """Return the finding for a database whose nodes' localities name no planned region.
 
-    CockroachDB spreads replicas by tiers of any name. DB-FORM-014 verifies the result.
+    It is an advisory unless nodes of two regions have the same locality, because CockroachDB spreads replicas by
+    locality tiers of any name. DB-FORM-014 verifies that the replicas are spread.
     """
     subject = "the database's localities"
     by_locality = grouped((node.locality, region_of_node(plan, node)) for node in nodes)
@@ -294,7 +298,10 @@ def _describe_other_localities(plan: Plan, nodes: Iterable[DatabaseNode]) -> Fin
 
 
 def _tier_remarks(nodes: list[DatabaseNode]) -> Iterator[str]:
-    """Yield remarks on locality tiers that differ or put a zone before the region. CockroachDB compares in order."""
+    """Yield remarks if the nodes' localities have different tiers, or have a zone tier before the region tier.
+
+    The order matters, because CockroachDB compares localities tier by tier.
+    """
     orders = {tuple(re.findall(r"([^,=]+)=", node.locality)) for node in nodes if node.region}
     if len(orders) > 1:
         forms = format_list(sorted(",".join(order) for order in orders))
@@ -358,7 +365,7 @@ def _duplicate_addresses(nodes: Iterable[DatabaseNode]) -> Iterator[Finding]:
 
 @requirement("DB-FORM-022")
 def test_clock_offsets_are_below_limit(plan: Plan, database: Database) -> Verdict:
-    """Verify that clock offsets are below the shutdown threshold, or else the budget."""
+    """Verify that clock offsets are below the shutdown threshold or, if `--max-offset` is unknown, the budget."""
     gaps = gap_findings(database.gaps, "nodes", "maximum_offset")
     limit, basis = _clock_offset_limit(plan, database)
     is_limit_known = database.maximum_offset is not None or is_stand_in(database)
@@ -478,7 +485,10 @@ class _JoinEntries:
 
 
 def _wrong_join_entries(subject: str, start: StartCommand, entries: _JoinEntries) -> Iterator[Finding]:
-    """Yield a finding for wrong `--join` entries; an advisory if the others may suffice, as a node tries each."""
+    """Yield a finding if a `--join` list has wrong entries.
+
+    It is an advisory if the remaining entries may suffice, because a starting node tries every entry.
+    """
     if entries.errors:
         may_suffice = entries.spans_regions or bool(entries.unsupported or start.computed_arguments)
         observed = "; ".join(entries.errors)
@@ -526,7 +536,7 @@ def _join_port_error(
 
 
 def _missing_join_names(plan: Plan, workloads: Workloads, joined: set[PlannedMember]) -> list[str]:
-    """Return the unlisted pods of the regions that have too few pods in the join list."""
+    """Return the names to add to a join list: the pods that it lacks, in regions of which it lists too few."""
     counts = Counter(member.region for member in joined)
     return [
         database_of(plan).join_name(member.region, member.pod)

@@ -46,7 +46,10 @@ def test_survival_goals(plan: Plan, database: Database) -> Verdict:
 
 @requirement("DB-FORM-013", skip_if=[skips.stand_in_without("ranges")])
 def test_no_range_is_under_replicated(plan: Plan, database: Database) -> Verdict:
-    """Verify the health of the ranges. A nearly full store, or tripped breakers alone, are an advisory."""
+    """Verify that every range is fully replicated, has a leader and makes progress.
+
+    A nearly full store is only an advisory, as are tripped replica circuit breakers without another range problem.
+    """
     found = check_ranges(plan, database)
     return conclude(
         expected="every range is fully replicated, has a leader and makes progress",
@@ -91,7 +94,10 @@ def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) ->
 
 
 def _split_by_stability(plan: Plan, database: Database) -> tuple[list[Placement], list[Placement]]:
-    """Return (stable, unsafe but rebalancing) replica placements of the data that must survive a region's loss."""
+    """Split the replica placements of the data that must survive a region's loss into (stable, moving).
+
+    A placement is moving if it would not survive that loss now, but its replicas are being rebalanced.
+    """
     stable: list[Placement] = []
     moving: list[Placement] = []
     for unit in database.placement:

@@ -556,10 +556,10 @@ def _exceeds_only_with_non_members(budget: DisruptionBudget, workloads: Workload
 
 
 def allowed_disruptions(budget: DisruptionBudget) -> int:
-    """Return how many selected pods may be evicted at once: if all are healthy, or now if that is more.
+    """Return how many pods a PodDisruptionBudget lets be evicted at once, when all its pods are healthy.
 
-    As in Kubernetes' disruption controller, percentages round up, and a pod without a controller is healthy without
-    being expected.
+    If its status reports a higher number, that is returned. As in Kubernetes' disruption controller, percentages round
+    up, and a pod without a controller counts toward the healthy pods but not toward the expected pods.
     """
     expected = len(budget.covers) + len(budget.others) - budget.unmanaged
     if budget.max_unavailable:  # not capped at the current number of pods
@@ -689,9 +689,10 @@ def test_ready_pods_accept_connections(plan: Plan, workloads: Workloads, databas
 def _refused_nodes(
     port: int, to_pod: Sequence[PayloadExchange], to_all_pods: Sequence[PayloadExchange]
 ) -> set[tuple[str, str]]:
-    """Return the nodes that tried a pod's `port` if all were refused while the controls passed; otherwise none.
+    """Return the nodes that tried a pod's `port`, if the pod refused them all; otherwise an empty set.
 
-    A policy can reject the probes too. The controls are therefore the pod's other ports, and that port of other pods.
+    A network policy can reject connections too. So the refusals count only if the pod's other ports refused nobody,
+    and one of these nodes got an answer on the same port of another pod.
     """
     if any((exchange.attempts[-1].outcome == "refused") != (exchange.port == port) for exchange in to_pod):
         return set()

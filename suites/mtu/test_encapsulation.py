@@ -126,7 +126,11 @@ def _decided_by_capture(fleet: Fleet) -> Verdict | None:
 def test_tunnel_hides_the_routers(
     plan: Plan, fleet: Fleet, inventory: Inventory, addressing: Addressing, reachability: ReachabilityMatrix, mtu: Mtu
 ) -> Verdict:
-    """Verify the tunnel without a capture: it is configured, its header fits, and it hides the underlay's routers."""
+    """Verify without a packet capture that traffic between clusters uses the planned tunnel.
+
+    The IP pools must configure it, the path MTU must leave room for its header, and the hop count between pods must
+    not include the underlay's routers.
+    """
     expected = f"packets between clusters use {ENCAPSULATION_NAMES[plan.encapsulation]} from node to node"
     hops = count_hops(reachability)
     remote = {path: count for path, count in hops.items() if path[0][0] != path[1][0]}
@@ -182,7 +186,10 @@ def _paths_with_extra_hops(
 def _missing_tunnel_evidence(
     plan: Plan, addressing: Addressing, paths: Iterable[tuple[NodeKey, NodeKey]], sizes: Sequence[int]
 ) -> str:
-    """Return why the facts do not show the planned tunnel, or "". Other requirements report these defects."""
+    """Return why the facts do not show that the planned tunnel is in use, or "".
+
+    The reason, such as a pool without the tunnel, is not a finding here, because other requirements report it.
+    """
     configured = {pool.region for pool in addressing.pools if pool.encapsulation == plan.encapsulation.value}
     for region in plan.regions:
         if region.name not in configured:

@@ -113,7 +113,10 @@ def _padding_remarks(plan: Plan, paths: Iterable[PathMtu], underlay: _NodePaths)
 
 
 def _exceeds_only_assumption(plan: Plan, path: PathMtu, underlay: PathMtu | None) -> bool:
-    """Return whether full-size pod packets arrive and fit any measured PMTU, while the planned PMTU is only assumed."""
+    """Return whether a path's pod MTU is shown to work, so that it can exceed only an assumed underlay PMTU.
+
+    That is so if full-size pod packets arrive, they fit any measured underlay PMTU, and the planned PMTU is assumed.
+    """
     size = path.effective_mtu or 0
     measured = underlay.largest if underlay else None
     fits = measured is None or size + plan.overhead <= measured - measured % _alignment(plan)
@@ -201,7 +204,10 @@ def _is_measured(path: PathMtu) -> bool:
 def _compare_with_pod_mtu(
     plan: Plan, measured: Iterable[PathMtu], underlay: _NodePaths
 ) -> tuple[dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]], list[PathMtu]]:
-    """Compare each path's PMTU with the pod MTU; return (deviating paths by regions and deviation, the others)."""
+    """Compare each path's PMTU with the pod MTU; return (deviating paths, conforming paths).
+
+    The deviating paths are grouped by (region pair, (expected, observed, cause)).
+    """
     deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
     conforming = []
     for path in measured:
@@ -674,9 +680,9 @@ def _is_local_pool(plan: Plan, pool: AddressPool) -> bool:
 
 
 def _database_pod_mtu_faults(mtu: Mtu, *, failing_paths: bool) -> Iterator[Finding]:
-    """Report database pods whose MTU differs from new pods' or, if there are none, that lose full-size segments.
+    """Report database pods whose MTU differs from that of new pods; if none does, those losing full-size segments.
 
-    With `failing_paths`, the probe pods have shown a fault of the path, which explains any lost segments.
+    Lost segments are not reported with `failing_paths`: the probe pods have shown a path fault that explains them.
     """
     deviating = list(_database_pods_with_other_mtu(mtu))
     yield from deviating
@@ -710,7 +716,10 @@ def _database_pods_losing_segments(pods: Iterable[DatabasePodMtu]) -> Iterator[F
 
 
 def _pod_mtu_deviation(pod: DatabasePodMtu, expected: int) -> str:
-    """Describe a pod's wrong MTU, or return "". The route's MTU counts, as Cilium gives the veth the underlay's."""
+    """Describe how a pod's MTU differs from `expected`, or return "".
+
+    An MTU on the pod's route takes precedence over its interface's, because Cilium gives the veth the underlay's MTU.
+    """
     if (pod.route_mtu or pod.interface_mtu) != expected:
         return f"its {'route' if pod.route_mtu else 'interface'} has the MTU {pod.route_mtu or pod.interface_mtu}"
     if pod.interface_mtu < expected:

@@ -95,7 +95,7 @@ def _regions_without_peer(enforcement: Enforcement) -> set[str]:
 def _connected_regions(plan: Plan, enforcement: Enforcement) -> set[tuple[str, str]]:
     """Return the (source, target) regions between which a real database pod accepted a peer on the RPC port.
 
-    A test pod's success does not count where a real pod has failed.
+    A pair is left out if a connection from a real database pod failed, even if one from a test pod succeeded.
     """
     accepted, failed = set(), set()
     for flow in _intended_flows_between(plan, enforcement, sources=[DATABASE], targets=[DATABASE]):
@@ -110,9 +110,10 @@ def _connected_regions(plan: Plan, enforcement: Enforcement) -> set[tuple[str, s
 
 
 def _with_refuted_answers(plan: Plan, finding: Finding, connected: Container[tuple[str, str]]) -> Finding:
-    """Return a blocked flow's finding, limited to refuting pod connectivity unless it cuts RPC between regions.
+    """Return a blocked flow's finding, with `refutes` set to the answers that it turns to no.
 
-    Survival is refuted only if a policy denies the RPC port between regions, or it fails where none connects.
+    That is only the answer on pod connectivity, unless the flow is on the RPC port between regions and either a policy
+    denies it or the region pair is not in `connected`. Then the finding is unchanged, and refutes survival too.
     """
     location = locate(finding.subject)
     has_rpc = any(traffic.port == database_of(plan).rpc_port for traffic in location.traffic)
@@ -235,7 +236,7 @@ def _client_ports(plan: Plan, policies: Policies, role: str) -> set[tuple[str, s
 
 
 def _has_test_pods(plan: Plan, role: str) -> bool:
-    """Return whether test pods can have a role: it is the client role, or it is limited to no namespace."""
+    """Return whether test pods can take this role: it is the client role, or it is not restricted by namespace."""
     return role == CLIENT or not intent_of(plan).role(role).namespaces
 
 

@@ -74,7 +74,10 @@ def test_every_cluster_has_its_policy(plan: Plan, policies: Policies) -> Verdict
 
 @dataclass(frozen=True)
 class _DatabaseSelection:
-    """Finds out whether a cluster's policies select its database pods, and why not. `snapshot` models `policies`."""
+    """Finds out whether a cluster's policies select its database pods, and if not, why.
+
+    `snapshot` is the form of the facts in `policies` that the policy evaluator uses.
+    """
 
     plan: Plan
     policies: Policies
@@ -116,9 +119,10 @@ class _DatabaseSelection:
         return Findings(violations=[self._with_policy_step(pod, violation)])
 
     def _with_policy_step(self, pod: Endpoint, violation: Finding) -> Finding:
-        """Return the violation with a setup step, and a fix if the cluster lacks policies that other regions have.
+        """Return a missing-policy violation with `SetupStep.POLICY` as the setup step to correct.
 
-        Otherwise the step is marked as inferred: if the cluster has such a policy too, the labels may be wrong.
+        It also gets a fix if the cluster has none of the policies that select the database in other regions. Otherwise
+        the step is marked as inferred, because the policy may exist and the pod's labels may be wrong.
         """
         region = pod.cluster
         elsewhere = self._selecting_policies_elsewhere(region)
@@ -331,7 +335,7 @@ def _network_set_gaps(plan: Plan, policies: Policies, local: str, remote: str) -
 def _check_endpoint_sources(
     plan: Plan, policies: Policies, subject: str, views: Sequence[RemoteEndpoints], *, pods_known: bool
 ) -> Findings:
-    """Check that a cluster's views of one remote cluster are in sync and list its database pods."""
+    """Check that what a cluster knows of one remote cluster's pods (`views`) is in sync and has its database pods."""
     found = Findings(examined=len(views))
     if unsynced := [view for view in views if view.in_sync is False]:
         found.violations.append(_unsynced_finding(subject, unsynced))
@@ -355,7 +359,10 @@ def _unsynced_finding(subject: str, unsynced: Sequence[RemoteEndpoints]) -> Find
 
 
 def _is_admitted_by_sets(plan: Plan, policies: Policies, local: str, remote: str) -> bool:
-    """Return whether the database's policy selects network sets, by any label, with all database pods of `remote`."""
+    """Return whether Calico policy in `local` admits all database pods of `remote` through network sets.
+
+    It does not matter by which label the database's policy selects the sets.
+    """
     if plan.cni is not Cni.CALICO_BGP:
         return False
     target = database_endpoints(plan, policies, local)[0]
@@ -409,7 +416,10 @@ def _missing_addresses(subject: str, lacking: Mapping[tuple[str, str], Sequence[
 
 
 def _merge_network_sets(views: Iterable[RemoteEndpoints]) -> Iterator[RemoteEndpoints]:
-    """Yield the views of remote endpoints, with all network sets merged into one, since each may list one pod."""
+    """Yield the views of remote endpoints, with those from network sets merged into one.
+
+    A single network set may list only one pod, so the sets are complete only together.
+    """
     sets = []
     for view in views:
         if view.source == NETWORK_SET:

@@ -202,8 +202,8 @@ def _is_open_to_pod_cidr(plan: Plan, source: str, target: str, port: int) -> boo
 def _undeclared_flows(plan: Plan, enforcement: Enforcement) -> list[ObservedFlow]:
     """Return the probed flows that the environment file does not declare.
 
-    A datagram to a real pod without a listener counts only if it passed, because it can show only that it was not
-    denied.
+    A UDP probe to a real database pod without a listener is included only if it passed, because a missing reply would
+    not show that policy denied it.
     """
     return [
         flow

@@ -121,7 +121,10 @@ _POD_CHANGES = {ProbeMode.LABELLED_LATER: "that is labelled later", ProbeMode.NE
 def _check_flows_with_labels(
     plan: Plan, enforcement: Enforcement, predictor: PolicyPredictor, flows: Sequence[ObservedFlow]
 ) -> Findings:
-    """Check that declared flows pass and others are denied. A blocked flow counts only if its path works."""
+    """Check that, while a test pod has the database labels, its declared flows pass and its others are denied.
+
+    A blocked declared flow is a violation only if its network path is known to work; otherwise it is a gap.
+    """
     intent = intent_of(plan)
     paths = working_paths(enforcement)
     not_denied = []
@@ -145,7 +148,10 @@ def _check_flows_with_labels(
 
 
 def _is_inconclusive(flow: ObservedFlow, intended: bool | None) -> bool:
-    """Return whether a probed flow, known to be no violation, shows nothing about policy. `intended` means allowed."""
+    """Return whether the result of a probed flow shows nothing about policy.
+
+    The caller has already ruled out a violation. `intended` is whether the policy should allow the flow.
+    """
     if flow.result is FlowResult.BLOCKED:
         return bool(intended or (intended is False and flow.uncertainty))
     return flow.result is FlowResult.UNDECIDED
@@ -160,7 +166,7 @@ def _check_flows_without_labels(flows: Iterable[ObservedFlow]) -> Findings:
 
 
 def _check_denial_ends(flows: Iterable[ObservedFlow]) -> Findings:
-    """Check that a pod without the database labels is as reachable as the pod without a role next to it."""
+    """Check that a test pod without the database labels is as reachable as a pod without a role on the same node."""
     failed = [flow for flow in flows if flow.result is not FlowResult.PASSED]
     expected = "to be allowed while the pod lacks the database labels"
     found = Findings()
@@ -180,7 +186,10 @@ def _check_denial_ends(flows: Iterable[ObservedFlow]) -> Findings:
 
 
 def _check_access_ends(flows: Sequence[ObservedFlow]) -> Findings:
-    """Check that database pods that cannot reach a pod without a role cannot reach an unlabelled test pod either."""
+    """Check that database pods cannot reach a test pod while it lacks the database labels.
+
+    This is required only where they cannot reach a pod without a role either.
+    """
     neighbours = {(flow.source, flow.target.region): flow for flow in flows if flow.target.kind is PeerKind.NO_ROLE}
     found = Findings()
     for flow in flows:

@@ -251,7 +251,10 @@ class _PeerSelector:
         )
 
     def values(self, key: str) -> frozenset[str] | None:
-        """Return the values listed for a label: empty if it is tested without `In`, None if it is not tested."""
+        """Return the label values that the selector lists for `key` with the `In` operator.
+
+        The set is empty if the selector uses `key` only with other operators. None means that it does not use `key`.
+        """
         named = [requirement for requirement in self.selector if requirement.key == key]
         if not named:
             return None
@@ -359,7 +362,7 @@ def _relies_on_default(
 
 
 def _sibling_selectors_with_cluster(peer: _PeerSelector, peers: list[_PeerSelector]) -> list[Selector]:
-    """Return the selectors of the same region and section that name a cluster."""
+    """Return the selectors that name a cluster, from `peer`'s region and kind of rule list, such as `ingress`."""
     same_section = (
         other for other in peers if (other.policy.region, other.section) == (peer.policy.region, peer.section)
     )

@@ -303,7 +303,10 @@ def _confirmed_blackouts(samples: Sequence[HeartbeatSample]) -> set[NodePair]:
 
 
 def _check_heartbeats(samples: Sequence[HeartbeatSample]) -> tuple[list[Finding], list[str]]:
-    """Return (violations, remarks) for heartbeat blackouts between nodes. One seen by only one end is a remark."""
+    """Return (violations, remarks) for periods in which heartbeat pings between two nodes went unanswered.
+
+    Such a blackout is a violation if both nodes saw one, and a remark if only one node did.
+    """
     answered = {sample.pair: sample for sample in samples if sample.answered}
     confirmed = _confirmed_blackouts(samples)
     violations = [
@@ -357,7 +360,10 @@ def test_idle_connections_survive(plan: Plan, idle: IdleConnections) -> Verdict:
 
 
 def _tested_connections(idle: IdleConnections) -> dict[NodePair, IdleSample]:
-    """Return the idle connections with a result, by node pair. A failed one counts only if a new one works."""
+    """Return the idle connections with a conclusive result, by node pair.
+
+    A connection that failed is included only if a new connection between the same nodes worked.
+    """
     return {
         sample.pair: sample
         for sample in idle.samples
@@ -447,7 +453,7 @@ def _table_violations(table: ConntrackTable, budgets: Budgets) -> Iterator[Findi
 
 
 def _unread_data_planes(plan: Plan, conntrack: Conntrack) -> Mapping[DataPlane, Sequence[NodeKey]]:
-    """Return, by data plane other than netfilter, the nodes whose connection table of that data plane was not read."""
+    """Return the nodes whose connection tracking table was not read, by data plane. Netfilter is left out."""
     planes = {(region, node): plane for region, node, plane in conntrack.data_planes}
     if plan.cni is Cni.CILIUM_CLUSTERMESH:
         planes = {(table.region, table.node): DataPlane.CILIUM for table in conntrack.tables} | planes
@@ -556,7 +562,10 @@ def _may_share_client(to_service: Finding, to_pod: Finding) -> bool:
 
 
 def _traffic_limit_annotations(database_ports: DatabasePorts) -> Iterator[Finding]:
-    """Yield an advisory for each bandwidth annotation of database pods. A run sends too little to measure it."""
+    """Yield an advisory for each bandwidth annotation of database pods.
+
+    The annotation itself is reported, because a run sends too little traffic to measure the limit.
+    """
     limited = grouped((limit, PodRef(region, pod)) for region, pod, limit in database_ports.traffic_limits)
     for limit, pods in limited.items():
         yield Finding(
@@ -590,9 +599,9 @@ def _unanswered_ports(exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]
 
 
 def _declines_tls(exchange: PayloadExchange) -> bool:
-    """Return whether the server answered with less than a segment and completed no TLS handshake, as without TLS.
+    """Return whether the server seems not to use TLS: it sent less than one segment and completed no handshake.
 
-    A reset does not count, because it may come from a packet filter.
+    A TCP reset does not count as such an answer, because it may come from a packet filter.
     """
     last = exchange.attempts[-1]
     return _outcomes(exchange) == ["answered"] and 0 < last.received < last.mss and _dial_seconds(exchange) is None
@@ -773,7 +782,10 @@ def _silent_servers(dialled: Sequence[PayloadExchange]) -> Iterator[tuple[str, s
 
 
 def _unfinished_tls_handshakes(exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
-    """Yield a gap for each unfinished TLS handshake. SEC-TLS reports a port that rejects a small ClientHello too."""
+    """Yield a gap for each TLS handshake that did not finish for an unknown reason.
+
+    A port that rejects even a small ClientHello is left out, because the SEC-TLS requirements report it.
+    """
     for exchange in exchanges:
         outcomes = [dial.outcome for dial in exchange.dials]
         if (
@@ -838,7 +850,7 @@ def _exceeds_declared_limit(budgets: Budgets, rtt_us: int, peer_limit_us: float)
 
 @requirement("NET-POD-023")
 def test_kernel_selects_route_to_database(database_routes: DatabaseRoutes) -> Verdict:
-    """Verify that each node forwards packets for a database pod as it does for its neighbours (NET-POD-023)."""
+    """Verify that each node routes to a database pod as it does to the probe pod on that pod's node (NET-POD-023)."""
     lookups = _meaningful_lookups(database_routes.lookups)
     all_ports = {port for lookup in lookups for port in lookup.ports}
     overridden = grouped((lookup.pair.source, lookup) for lookup in lookups if _is_overridden(lookup))
@@ -860,7 +872,10 @@ def _ignored_lookup_remarks(ignored: set[RouteLookup]) -> list[str]:
 
 
 def _meaningful_lookups(lookups: Sequence[RouteLookup]) -> list[RouteLookup]:
-    """Return the route lookups, except those from pods on a node whose kernel discards them all, as with eBPF."""
+    """Return the kernel route lookups that reflect how packets are really forwarded.
+
+    Lookups for packets from pods are left out on a node whose kernel would discard all such packets, as with eBPF.
+    """
     forwarding = {lookup.pair.source for lookup in lookups if lookup.origin and not lookup.discarded}
     return [lookup for lookup in lookups if not lookup.origin or lookup.pair.source in forwarding]
 

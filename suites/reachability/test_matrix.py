@@ -55,9 +55,9 @@ def test_pods_reach_each_other_inside_clusters(plan: Plan, reachability: Reachab
 
 
 def _with_paths(verdict: Verdict, matrix: ReachabilityMatrix, scope: ProbeScope) -> Verdict:
-    """Return a met verdict with the node pairs that connected over TCP as its `paths`; any other one unchanged.
+    """Return a met verdict with the node pairs that connected over TCP as its `paths`; other verdicts unchanged.
 
-    As a control, the verdict overrules findings only on those paths.
+    When this verdict is the control for another requirement's finding, it counts only for those node pairs.
     """
     if verdict.outcome is not Outcome.MET:
         return verdict

@@ -43,7 +43,7 @@ _RECEIVER_LIMITED = "the receiving probe pod did not read fast enough; its node 
 
 @requirement("NET-POD-012")
 def test_latency_overhead_within_budget(plan: Plan, performance: PathPerformance) -> Verdict:
-    """Verify that the lowest pod RTT exceeds that of the slower node flows by at most the budget (NET-POD-012)."""
+    """Verify that the lowest pod RTT exceeds the 90th percentile of node RTT by at most the budget (NET-POD-012)."""
     budget = plan.budgets.rtt_overhead
     violations: list[Finding] = []
     gaps = gap_findings(performance.gaps, "pairs") + _unmeasured(plan, performance.pairs)
@@ -111,7 +111,10 @@ def test_throughput_ratio_within_budget(plan: Plan, performance: PathPerformance
 
 @requirement("NET-POD-017")
 def test_latency_within_budget_and_like_peers(plan: Plan, performance: PathPerformance) -> Verdict:
-    """Verify the 99th percentile of the RTT against its budget, and each median against its peers (NET-POD-017)."""
+    """Verify that the 99th percentile of the RTT is within budget, and that no node pair is slow (NET-POD-017).
+
+    Each node pair's median RTT is compared with that of the other pairs between the same regions.
+    """
     budgets, samples = plan.budgets, _with_rtts(performance)
     over_budget = _slow_places(
         performance,
@@ -176,7 +179,10 @@ def test_jitter_within_budget(plan: Plan, performance: PathPerformance) -> Verdi
 
 @requirement("NET-POD-019")
 def test_throughput_of_every_node(plan: Plan, performance: PathPerformance) -> Verdict:
-    """Verify that transfers between all node pairs arrive intact, within budget and like their peers (NET-POD-019)."""
+    """Verify that transfers between all node pairs arrive intact and are fast enough (NET-POD-019).
+
+    Throughput is compared with the budget and, across regions, with that of other node pairs of the same regions.
+    """
     budgets = plan.budgets
     samples = {sample.pair: sample for sample in performance.transfers if not sample.pair.on_host}
     limits = throughput_limits(budgets, samples.values())
@@ -281,9 +287,9 @@ def _describe_throughput(found: Sequence[ThroughputSample]) -> str:
 
 
 def _is_only_below_peers(budgets: Budgets, found: Sequence[ThroughputSample]) -> bool:
-    """Return whether all these slow transfers could meet the throughput budget, and so only lag behind their peers.
+    """Return whether all these slow transfers could meet the throughput budget, and only lag behind other pairs.
 
-    That may be harmless, because node sizes differ in bandwidth.
+    Being slower than other node pairs may be harmless, because node sizes differ in bandwidth.
     """
     return all(min(sample.ceiling, window_limit(sample)) >= budgets.throughput for sample in found)
 
@@ -353,7 +359,10 @@ def _mb(bytes_per_second: float) -> str:
 
 
 def _describe_slow_path(samples: Iterable[ThroughputSample], harmless: set[Rewrite]) -> str:
-    """Return the likely cause of low throughput, naming header rewrites that all `samples` and no fast path show."""
+    """Return the likely cause of the low throughput in `samples`.
+
+    It names the packet header rewrites that all samples show, except the `harmless` ones, which fast paths show too.
+    """
     common = set(Rewrite).intersection(*map(rewrites, samples)) - harmless
     suspects = [rewrite.value for rewrite in Rewrite if rewrite in common]
     cause = "traffic shaping, a saturated link or packet loss"

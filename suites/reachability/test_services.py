@@ -117,7 +117,8 @@ def _unqueried_clusters(plan: Plan, probes: Sequence[ServiceProbe]) -> Iterator[
 def _stale_nodes(plan: Plan, paths: Paths) -> list[Finding]:
     """Return findings for the nodes that do not learn a new Service, preceded by any kube-proxy that is down there.
 
-    A kube-proxy that is down proves nothing alone: clusters that have replaced it often keep it on no node.
+    A kube-proxy that is down is reported only for such nodes, because a cluster that has replaced kube-proxy often
+    keeps its DaemonSet without any pods.
     """
     stale = [trial for trial in paths.propagation if trial.failure and not trial.control_failure]
     findings = []
@@ -143,7 +144,10 @@ def _untranslated_reply(probe: ServiceProbe) -> Finding:
 
 
 def _is_unattributable(plan: Plan, paths: Paths) -> bool:
-    """Return whether every cluster's DNS responded, but the design makes the responses indistinguishable."""
+    """Return whether every cluster's DNS responded, but the responses cannot show which cluster sent them.
+
+    That is the case with kube-dns and overlapping service CIDRs.
+    """
     local = [probe for probe in paths.services if probe.source.region == probe.target_region]
     return (
         plan.dns.deployment == "kube-dns"
@@ -297,6 +301,9 @@ def _egress_gaps(plan: Plan, probes: Sequence[EgressProbe]) -> Iterator[Finding]
 
 
 def _is_pod_address(plan: Plan, probe: EgressProbe) -> bool:
-    """Return whether the egress target saw a pod IP. A pod CIDR that the VPC allocates can hold NAT gateways too."""
+    """Return whether the egress target saw a pod IP as the source address.
+
+    In a pod CIDR that the VPC allocates, only the sender's own IP counts, because a NAT gateway can be in it too.
+    """
     exclusive = (cidr for region in plan.regions if not region.allocates_per_pod for cidr in region.pod_cidrs)
     return probe.seen_source == probe.source.address or covers(exclusive, probe.seen_source)

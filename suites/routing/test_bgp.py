@@ -319,7 +319,10 @@ def _sessions_with_unknown_hosts(
 def _check_peering(
     plan: Plan, index: _SessionIndex, sessions: Sequence[ExpectedSession]
 ) -> tuple[list[_SessionFault], list[Node]]:
-    """Check that one of `sessions` is Established at both ends; return (faults, unread nodes that could decide)."""
+    """Check that at least one of `sessions` is Established at both ends.
+
+    Return (faults, nodes whose BGP state is needed for a decision but was not read). Both are empty on success.
+    """
     errors = {session: index.check(session) for session in sessions if index.is_observed(session.node)}
     up = [session for session, error in errors.items() if error is None]
     if not up and len(errors) == len(sessions):
@@ -554,7 +557,10 @@ class _SessionIndex:
         return replace(gap, observed="needs the tier node-access, which reads all nodes", reason=GapReason.UNSUPPORTED)
 
     def is_observed(self, node: Node) -> bool:
-        """Return whether the node's BGP sessions were read. A RIB without a gap shows that an empty list is genuine."""
+        """Return whether the node's BGP sessions were read.
+
+        A node without sessions counts as read if its routes were read and it has no gap.
+        """
         key = (node.region, node.name)
         queried = key in self._with_routes and not any((gap.region, gap.node) == key for gap in self._gaps)
         return key in self._sessions or queried
@@ -594,9 +600,9 @@ class _SessionIndex:
         return _with_other_address(self._with_wrong_as_at_peer(fault))
 
     def _with_wrong_as_at_peer(self, fault: _SessionFault) -> _SessionFault:
-        """Add the cause to a fault if the peer has the wrong ASN for this node.
+        """Add the cause to a session's fault if the peer is configured with the wrong ASN for this node.
 
-        The other end is not reported itself while it has a session with another reflector of this cluster.
+        The peer gets no fault of its own while it has a session with another route reflector of this node's cluster.
         """
         node, peer = fault.node, fault.peer
         own_as, configured = self._plan.region(node.region).as_number, self._configured_as(peer, node)
@@ -642,7 +648,10 @@ class _SessionIndex:
         return _SessionFault(node, peer, expected, observed, cause, misconfigured=self.routing.from_node_status)
 
     def _without_peering(self, node: Node, peer: Node, expected: str, observed: str) -> _SessionFault:
-        """Return the fault for two nodes that no BGPPeer selects. NET-ROUTE-007 has the fix between clusters."""
+        """Return the fault for a BGP session that no BGPPeer declares.
+
+        For nodes of different clusters it carries no advice, because NET-ROUTE-007 reports the fix.
+        """
         cause = f"no BGPPeer of {node.region} selects these two nodes"
         fault = _SessionFault(node, peer, expected, observed, cause, misconfigured=self.routing.from_node_status)
         if node.region != peer.region or self._plan.bgp is BgpTopology.FULL_MESH:

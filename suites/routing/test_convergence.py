@@ -210,9 +210,10 @@ def test_routes_recover_after_agent_restart(
 def find_borrowable_address(
     region: RegionPlan, inventory: Inventory, addressing: Addressing
 ) -> tuple[Node, IPv4Address] | None:
-    """Return a Ready node and a free address in another node's block that it would advertise as a /32, or None.
+    """Return a Ready node, and a free address in another node's IPAM block for it to borrow; or None.
 
-    A node exports no route inside its own blocks, so only a route reflector can borrow from a route reflector.
+    The borrower advertises the address as a /32. A node exports no route inside its own blocks, so a route reflector
+    would not pass that /32 on. Its blocks are therefore used only if the borrower is a route reflector too.
     """
     nodes = {node.name: node for node in inventory.nodes if node.region == region.name and node.ready}
     for borrower in sorted(nodes.values(), key=lambda node: is_reflector(region, node)):

@@ -141,7 +141,10 @@ def _describe_disabled_pools(addressing: Addressing) -> str:
 def _missing_pool(
     subject: str, name: str, spec: Spec, local: Sequence[AddressPool], matching: Sequence[AddressPool]
 ) -> Finding:
-    """Return the finding for a missing IPPool. It has no fix if a pool overlaps, because Calico would reject it."""
+    """Return the finding for a missing IPPool.
+
+    It has no fix if an existing pool overlaps the CIDR, because Calico would reject the new pool.
+    """
     create = create_calico_object(local[0], "IPPool", name, spec, taken={pool.name for pool in local})
     finding = Finding(
         subject,
@@ -161,7 +164,10 @@ def _missing_pool(
 
 
 def _with_pool_patch(finding: Finding, pool: AddressPool, spec: Spec) -> Finding:
-    """Add a patch of the IPPool to a finding; only a check if the pool is enabled, because it may be in use."""
+    """Return the finding with a fix that patches the IPPool to match `spec`.
+
+    An enabled pool may be in use by pods, so its finding gets a next check instead of a fix.
+    """
     if not pool.disabled:
         advice = NextCheck(f"Check whether pods of {pool.region} have addresses of the IPPool {pool.name}.")
         return replace(finding, advice=advice, correction=Correction(SetupStep.IP_POOLS))
@@ -277,7 +283,10 @@ def test_traffic_between_clusters_is_not_masqueraded(
 
 
 def _check_snat_exemptions(plan: Plan, nodes: Mapping[NodeKey, Datapath], reachability: ReachabilityMatrix) -> Findings:
-    """Check that each node exempts remote pod CIDRs from SNAT. Unclear settings are a gap unless a probe arrived."""
+    """Check that each node exempts remote pod CIDRs from SNAT.
+
+    If a node's settings do not decide this, it is a gap unless a probe shows the source address that arrives.
+    """
     probed = _probed_paths(reachability)
     planned = {region.name for region in plan.regions}
     deviations: list[tuple[NodeKey, tuple[str, str]]] = []
@@ -404,9 +413,9 @@ def _tunnel_source_sets(plan: Plan, inventory: Inventory, forwarding: Forwarding
         return sets
 
     def can_deviate(row: FilterSet) -> bool:
-        """Return whether an IP set of tunnel sources needs checking: it is empty, or not only local nodes.
+        """Return whether an IP set of allowed tunnel sources needs checking: it is empty or has non-local members.
 
-        A set with only local nodes cannot be wrong, and differs between nodes.
+        A set that lists only nodes of its own cluster cannot be wrong, and differs between nodes.
         """
         if row.name not in names or row.region not in remote:
             return False

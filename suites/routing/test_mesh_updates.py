@@ -31,7 +31,8 @@ def test_nodes_receive_updates_of_remote_clusters(
 ) -> Verdict:
     """Verify that every node learns the backends of a new global Service from each other cluster (NET-ROUTE-006).
 
-    A node lacks a cluster's backends only if all its connections succeed elsewhere: unreachable ones would fail some.
+    A node is taken to lack a cluster's backends only if they never answered it and none of its connections failed.
+    Failed connections could mean that the node knows the backends but cannot reach them.
     """
     trials = federation.balance
     lacking, undecided = _nodes_without_backends(plan, trials)
@@ -52,7 +53,10 @@ def test_nodes_receive_updates_of_remote_clusters(
 def _nodes_without_backends(
     plan: Plan, trials: Sequence[LoadBalancingTrial]
 ) -> tuple[list[tuple[NodeKey, str]], list[tuple[NodeKey, str]]]:
-    """Return (node, region whose backends never answered it) in two lists: without, and with, failed connections."""
+    """Return the (node, region) pairs in which no backend of the region answered the node, in two lists.
+
+    In the first, none of the node's connections failed, so it lacks the backends. The second has the undecided rest.
+    """
     lacking: list[tuple[NodeKey, str]] = []
     undecided: list[tuple[NodeKey, str]] = []
     for trial in trials:
@@ -85,10 +89,10 @@ def _check_updates(
 
 
 def _has_no_backends(trials: Sequence[LoadBalancingTrial], region: str) -> bool:
-    """Return whether not even a region's own nodes use its backends of the global Service, although the Service works.
+    """Return whether the global Service works on a region's nodes, yet no node at all uses that region's backends.
 
-    That happens when nothing writes the region's EndpointSlices.
-    A node's failed connections do not matter if it reaches the region's pods directly, and the Service works on it.
+    That happens when nothing writes the region's EndpointSlices. The Service works on a node if some backend answered
+    the node, and either no connection failed or the node reaches the region's pods directly.
     """
     own = (trial for trial in trials if trial.region == region and trial.served_by)
     has_control = any(not trial.failed or region in trial.direct for trial in own)

@@ -44,7 +44,7 @@ RECOMMENDED_REPLICAS = 2
 def test_clustermesh_apiserver_is_redundant(plan: Plan, inventory: Inventory, components: Components) -> Verdict:
     """Verify that every cluster has ready replicas of clustermesh-apiserver on two nodes (NET-ROUTE-004).
 
-    A single replica has a subject of its own, so that a waiver for it does not cover a cluster that has none.
+    The findings for one replica and for none have different subjects, so a waiver of the first does not cover both.
     """
     deployments = [component for component in components.components if component.name == CLUSTERMESH_APISERVER]
     desired = {deployment.region: deployment.desired for deployment in deployments}
@@ -72,9 +72,10 @@ def test_clustermesh_apiserver_is_redundant(plan: Plan, inventory: Inventory, co
 def test_clusters_have_several_addresses_of_a_node_port(
     plan: Plan, inventory: Inventory, federation: Federation
 ) -> Verdict:
-    """Verify that no cluster has a stale or only one node address for a remote clustermesh-apiserver (NET-ROUTE-004).
+    """Verify that each cluster lists several current node IPs for a remote clustermesh-apiserver (NET-ROUTE-004).
 
-    `cilium clustermesh connect` configures only the first node's address, unless it is given several.
+    This applies where it is reached through a NodePort. `cilium clustermesh connect` configures only the first node's
+    address, unless it is given several.
     """
     regions = regions_by_mesh_name(plan)
     configured = [
@@ -275,7 +276,10 @@ class _ConnectionFailure(NamedTuple):
 def _check_connection(
     connections: _AgentConnections, agent: NodeKey, remote: RegionPlan
 ) -> tuple[_ConnectionFailure | None, bool]:
-    """Return (failure or None, whether KVStoreMesh's link is unobserved) for an agent's connection to `remote`."""
+    """Check a Cilium agent's connection to `remote`, and return (failure or None, undecided).
+
+    It is undecided if the agent reads a KVStoreMesh cache whose own connection to `remote` was not observed.
+    """
     name = mesh_name(remote)
     link = connections.link(agent, name)
     problem = _problem(link) or _id_mismatch(link, remote)

@@ -578,7 +578,10 @@ class _Fib:
     def unexpected_next_hops(
         self, block: RemoteBlock, route: FibRoute, endpoints: Sequence[IPv4Address | None]
     ) -> list[IPv4Address]:
-        """Return a route's next hops that are not the block's owner; without a known owner, only if one is no node."""
+        """Return the next hops (`endpoints`) of a route that are not the node that owns the IPAM block.
+
+        If the owner is unknown, return them only if at least one of them is not the address of any node.
+        """
         # Calico IPAM can borrow an address from another node's block.
         allowed = self.address_hosts.get(route.prefix) or block.endpoints
         unexpected = [address for address in endpoints if address is not None and address not in allowed]
@@ -664,7 +667,10 @@ class _Fib:
                     yield nodes, block, None, borrowed
 
     def unrouted_addresses(self) -> Iterator[_Deviation]:
-        """Yield a deviation for each node that lacks the /32 route it needs to a borrowed remote pod address."""
+        """Yield a deviation for each node that lacks the /32 route that it needs to a borrowed remote pod address.
+
+        An address is borrowed if it is in use on a node other than the owner of its IPAM block.
+        """
         borrowed = self._borrowed_addresses()
         for nodes in self._groups(self._routes):
             for block in borrowed[nodes[0][0]]:
@@ -703,7 +709,10 @@ class _Fib:
         return ""
 
     def stale_routes(self) -> Iterator[_Deviation]:
-        """Yield the unicast routes to unallocated parts of remote pod CIDRs, with placeholder blocks."""
+        """Yield a deviation for each unicast route to an unallocated part of a remote pod CIDR.
+
+        As no IPAM block exists there, the deviation has a placeholder block with the route's prefix.
+        """
         unowned = {block.cidr for block in self.addressing.blocks if block.node is None}
         for nodes in self._groups(self._routes):
             for route in self._routes[nodes[0]].unmatched:
@@ -711,7 +720,10 @@ class _Fib:
                     yield from self._stale_route(nodes, route)
 
     def _stale_route(self, nodes: Sequence[NodeKey], route: FibRoute) -> Iterator[_Deviation]:
-        """Yield a deviation per node for a route that matches no IPAM block, unless it leads to its address's node."""
+        """Yield a deviation for each of `nodes`, which have a route that matches no IPAM block.
+
+        Yield nothing if the route is a /32 that leads to the node that hosts that address.
+        """
         region = next(other.name for other in self.plan.regions if covers(other.pod_cidrs, route.prefix))
         hops = [hop for hop in self.next_hops(nodes[0], route) if hop is not None]
         if route.prefix in self.address_hosts and self.address_hosts[route.prefix].issuperset(hops):
@@ -825,7 +837,10 @@ class _Fib:
     def missing_route_cause(
         self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], problem: _Problem
     ) -> str | None:
-        """Return the likely cause of missing routes. The advertiser is suspected only if no affected RIB has them."""
+        """Return the likely cause of the missing routes from `nodes` to `blocks`.
+
+        The advertising side is suspected only if none of these nodes has learned any of the routes over BGP.
+        """
         if problem.kind:
             return "the routing agent cannot resolve the route's next hop" if problem.kind == "unreachable" else None
         learned = self._learned_blocks(nodes, blocks)
@@ -1049,7 +1064,10 @@ class _PlannedPrefixes:
         self._unlisted = list(map(plan.region, inventory.unlisted_regions))
 
     def may_belong_to_unlisted_region(self, prefix: IPv4Network) -> bool:
-        """Return whether a cluster that could not be listed may own the prefix: in its pod CIDR, or external."""
+        """Return whether the prefix may belong to a cluster whose objects could not be listed.
+
+        It may if it lies in that cluster's pod CIDR, or outside all planned CIDRs.
+        """
         return any(covers(region.pod_cidrs, prefix) or self.is_external(prefix) for region in self._unlisted)
 
     def validate(self, route: RibRoute, origin: int | None) -> str | None:
@@ -1088,7 +1106,7 @@ class _PlannedPrefixes:
         return self._leads_to_host(route)
 
     def _leads_to_host(self, route: RibRoute) -> bool:
-        """Return whether a /32 leads to the node that hosts its address, or else to the owner of its block."""
+        """Return whether a /32 leads to the node that hosts its address or, if none is known, to its block's owner."""
         owners = {self._nodes.get((block.region, block.node or "")) for block in self._owned.longest(route.prefix)}
         hosts = self._address_hosts.get(route.prefix) or owners
         return bool(hosts) and (route.next_hop is None or route.next_hop in hosts)
@@ -1182,7 +1200,10 @@ def _required_routes(
 
 
 def _not_forwarded(routes: list[FibRoute], cidr: IPv4Network, local: RegionPlan) -> Iterator[str]:
-    """Describe the routes that keep all or part of `cidr` from reaching a gateway. A shared subnet needs none."""
+    """Describe the routes that keep all or part of `cidr` from reaching a gateway.
+
+    An on-link route is accepted if `cidr` overlaps the node or pod CIDRs of the `local` region.
+    """
     shared = overlaps((*local.node_cidrs, *local.pod_cidrs), cidr)
     best = {route.prefix: route for route in sorted(routes, key=lambda route: -(route.metric or 0))}
     covering = max((prefix for prefix in best if cidr.subnet_of(prefix)), key=lambda net: net.prefixlen, default=None)

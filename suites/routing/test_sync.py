@@ -109,7 +109,10 @@ def _missing_or_wrong_entries(
 def _surplus_entries(
     entries: Iterable[KnownNode], regions: Mapping[str, RegionPlan], present: set[NodeKey] | None
 ) -> Iterator[_EntryProblem]:
-    """Report an agent's node list entries of unplanned clusters and, unless `present` is None, of deleted nodes."""
+    """Report the entries in a Cilium agent's node list that belong to an unplanned cluster or to a deleted node.
+
+    `present` has the nodes that exist; if it is None, deleted nodes are not reported.
+    """
     for entry in entries:
         name = f"{entry.cluster}/{entry.name}"
         if entry.cluster not in regions:
@@ -230,7 +233,10 @@ _IdentityProblem = tuple[str, str, str, str | None]
 
 
 def _wrong_identities(item: IdentityCount, names: Mapping[str, RegionPlan]) -> Iterator[_IdentityProblem]:
-    """Report an agent's Cilium identities of one cluster if it is unplanned, or some are out of range or missing."""
+    """Report a problem with the Cilium identities that one agent lists for one cluster.
+
+    Either the cluster is not in the plan, or some identities are outside its numeric range, or some are missing.
+    """
     if item.cluster not in names:
         actual = f"{item.identities} identities{did_you_mean(item.cluster, names)}"
         yield item.cluster, "a planned cluster name", actual, _MISNAMED
@@ -262,7 +268,10 @@ def _identity_findings(
 
 
 def _unconfirmed_shortfalls(plan: Plan, federation: Federation) -> Iterator[Finding]:
-    """Yield a gap for each agent with fewer identities than another, unless a second sample rules out churn."""
+    """Yield a gap for each agent that lists fewer Cilium identities of a cluster than another agent does.
+
+    This covers only agents whose lists could not be compared over time. In one sample, a recent change can explain it.
+    """
     highest: defaultdict[str, int] = defaultdict(int)
     for listing in federation.identities:
         highest[listing.cluster] = max(highest[listing.cluster], listing.identities)

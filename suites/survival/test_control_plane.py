@@ -142,8 +142,8 @@ def _check_continuity(plan: Plan, relevant: Sequence[Outage], expected: str, reg
 def _delays(outage: Outage, regions: Sequence[str], limit: float) -> list[Window]:
     """Return the sorted windows in which the regions' probes were delayed or unobserved for over `limit` / 4 s.
 
-    These samples are the control of the SQL clients: they use the same pods, kubelets, API servers and runner, but
-    their way to the runner does not cross the network between regions.
+    A stall of the SQL clients in such a window may not be the network's fault. The probes report through the same pods,
+    kubelets, API servers and runner as those clients, and their reports do not cross the network between regions.
     """
     delays = {sample.delayed for sample in outage.paths if sample.delayed and sample.source in regions}
     for region in regions:
@@ -167,7 +167,10 @@ def _unconfirmed(finding: Finding, delays: Sequence[Window]) -> Finding:
 
 
 def _check_sessions(outage: Outage, regions: Sequence[str], delays: Sequence[Window]) -> Findings:
-    """Check that no SQL session broke during the fault. It is a gap if probes were delayed or sessions broke before."""
+    """Check that no SQL session broke during the fault.
+
+    A broken session is a gap instead of a violation if probes were delayed too, or sessions broke before the fault.
+    """
     found = Findings()
     for region in regions:
         found.add(_check_region_sessions(outage, region, delays))

@@ -103,7 +103,11 @@ def test_quorum_loss_stops_writes_without_data_loss(
 
 
 def _unless_quorum_is_lost(plan: Plan, database: Database, outages: Sequence[Outage], expected: str) -> Verdict | None:
-    """Return an early verdict if two of four regions may keep a quorum in these outages; otherwise None."""
+    """Return the check's verdict if losing two of four regions may not have cost the database its quorum.
+
+    It is not tested if some ranges kept a quorum, and inconclusive if their placement is unknown. Otherwise return
+    None, and the check proceeds.
+    """
     if not outages or len(plan.regions) != 4 or has_primary(database):
         return None
     # Two of four regions can hold three of CockroachDB's five voters. The workload's ranges are not in the facts,
@@ -216,10 +220,10 @@ def _check_recovery_time(
 
 
 def _check_minority_writes(outage: Outage, region: str) -> Findings:
-    """Check that no write was both invoked and acknowledged while the fault was in effect.
+    """Check that none of a region's writes was both invoked and acknowledged while the fault was in effect.
 
-    A write that overlaps injection or healing may have committed with a quorum. One that reached no node of the region
-    shows nothing about them, and is no attempt.
+    A write that overlaps injection or healing is ignored, as it may have committed with a quorum. A write that reached
+    no database node of the region shows nothing about those nodes, and does not count toward the required attempts.
     """
     injected, effective, healing = outage.times(Milestone.INJECTING, Milestone.EFFECTIVE, Milestone.HEALING)
     writes = select_operations(outage.operations, region, AccessType.WRITES)
@@ -319,9 +323,9 @@ def _check_writes_resume(outage: Outage, region: str, limit: float) -> Findings:
 
 
 def _resumption_window(outage: Outage) -> tuple[float, float, str]:
-    """Return from when and until when writes must resume, and the name of the event that starts this time.
+    """Return (start, end, name of the starting event) of the period in which writes must resume after an outage.
 
-    If one failed region is restored first, writes must resume before the other is.
+    If one of two failed regions is restored first, the period ends when the second begins to be restored.
     """
     remainder = outage.at(Milestone.HEALING_REMAINDER)
     since, ended = outage.times(Milestone.HEALING if remainder else Milestone.HEALED, Milestone.ENDED)

@@ -90,7 +90,7 @@ def _check_service(plan: Plan, result: WatchResult) -> Verdict:
 
 
 def _total_downtime(totals: Totals) -> float:
-    """Return the seconds of the availability indicator that was down for longest."""
+    """Return the longest downtime, in seconds, among the availability indicators that `meshproof watch` tracked."""
     return max(
         (indicator.seconds for indicator in totals.indicators if indicator.kind is Kind.AVAILABILITY), default=0.0
     )

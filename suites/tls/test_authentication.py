@@ -58,7 +58,10 @@ def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
 
 
 def _with_declared_ca(tls: Tls, handshakes: list[PresentedChain]) -> list[PresentedChain]:
-    """Return the console handshakes whose CA is known: all with `console_ca_file`, else those of node certificates."""
+    """Return the console port's TLS handshakes for which the expected CA is known.
+
+    Those are all of them if `console_ca_file` is set, and otherwise those that presented a node certificate.
+    """
     if tls.console_cas:
         return handshakes
     return [handshake for handshake in handshakes if not _is_separate(tls, handshake)]
@@ -100,7 +103,10 @@ def _console_defect(tls: Tls, handshake: PresentedChain) -> str:
 
 
 def _console_remarks(tls: Tls, handshakes: list[PresentedChain], declared: list[PresentedChain]) -> Iterator[str]:
-    """Yield one remark per defect of the console certificates (ui.crt) with an undeclared CA. SQL works regardless."""
+    """Yield one remark per defect of the console certificates (ui.crt) whose CA the environment file does not name.
+
+    These defects are not violations, because they do not affect SQL connections.
+    """
     separate = [handshake for handshake in handshakes if handshake not in declared]
     for defect, affected in grouped((_console_defect(tls, handshake), handshake) for handshake in separate).items():
         if not defect:

@@ -202,7 +202,10 @@ def _check_pod_name_verification(plan: Plan, tls: Tls) -> Findings:
 
 
 def _holders(tls: Tls, certificate: Certificate, members: list[PlannedMember]) -> list[PlannedMember]:
-    """Return the pods whose names a certificate must cover: those serving it if others serve their own, else all."""
+    """Return the database pods whose names a certificate must cover.
+
+    If some of `members` serve it and others serve a different one, those are the pods that serve it; otherwise all.
+    """
     served = {
         (handshake.region, handshake.pod): handshake.chain[0].fingerprint
         for handshake in tls.presented
@@ -497,7 +500,10 @@ def _mounts_ca(tls: Tls, region: str) -> bool:
 
 
 def _is_secret_needed(database: DatabasePlan, tls: Tls, region: str, stem: str) -> bool:
-    """Return whether a Secret must exist. The root client's must only if the plan names it or pods mount its key."""
+    """Return whether the node Secret or the root client Secret, as selected by `stem`, must exist in a region.
+
+    The node Secret always must. The client Secret must only if the plan names it, or pods mount its deleted key.
+    """
     declared = database.client_secret != DatabasePlan.client_secret
     return stem == NODE or declared or _mounts_deleted_root_key(tls, region)
 
@@ -591,9 +597,9 @@ def _invalid_certificates(
 
 
 def _ending_client_access(tls: Tls, budget: timedelta) -> Iterator[Finding]:
-    """Yield advisories if the run's own client certificate is invalid, or it or a replaced CA expires soon.
+    """Yield advisories if the run's client certificate is invalid or expires soon, or a replaced CA expires soon.
 
-    These are advisories because they keep only some clients out.
+    They are only advisories because such an expiry locks out some clients, not all.
     """
     expected = f"valid until {tls.at + budget:%Y-%m-%d}"
     for own in tls.client_chain:
@@ -689,7 +695,10 @@ def _without_node_certificate(plan: Plan, tls: Tls) -> list[Finding]:
 
 
 def _unread_regions(plan: Plan, tls: Tls, read: set[str], what: str) -> list[Finding]:
-    """Return a gap for each region whose certificates were not read. Without Secrets, only the SQL port shows one."""
+    """Return a gap for each region whose certificates were not read.
+
+    Without access to Secrets, they can be read only from the SQL port, so a closed port is given as the reason.
+    """
     port = database_of(plan).sql_port
     closed = [
         region.name for region in plan.regions if tls.handshakes_only and not client_regions(plan, region.name, port)

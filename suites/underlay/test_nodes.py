@@ -124,9 +124,10 @@ def _unanswered_pings(results: Mapping[NodePair, PairResult]) -> list[tuple[Node
 def _ping_gaps(
     results: Mapping[NodePair, PairResult], inventory: Inventory, with_tcp: set[NodePair]
 ) -> Iterator[Finding]:
-    """Yield gaps for missing or inconclusive pings between nodes; where TCP passes, NET-POD-002 can overrule them.
+    """Yield gaps for missing or inconclusive pings between nodes.
 
-    Between such nodes, a ping could show no more than that ICMP is filtered.
+    For the pairs in `with_tcp`, which connect over TCP, the gap has NET-POD-002 as its control, because a ping could
+    show only that ICMP is filtered.
     """
     others = {pair: result for pair, result in results.items() if pair not in with_tcp}
     yield from _pair_gaps(others, inventory, "a conclusive ping")
@@ -287,8 +288,9 @@ def test_pods_reach_the_mesh_control_plane(
 ) -> Verdict:
     """Verify that a pod that reaches one remote cluster's mesh control plane reaches all of them (NET-UNDR-011).
 
-    The reached cluster is the control: policy lets the pod use the port and, as the underlay has no route to a pod, its
-    packets leave with the address of its node. Without it, a failure may be hardening that does not affect the node.
+    The reached cluster is the positive control. It shows that policy lets the pod use the port and, as the underlay has
+    no route to a pod, that its packets leave with its node's address. If a pod reaches no cluster, the cause may be a
+    restriction on pods that does not affect the node.
     """
     expected = "the port of the mesh control plane is not filtered between nodes"
     results = _controlled_pod_probes(underlay)
@@ -334,7 +336,10 @@ def _blame_dead_paths(
 
 
 def _needs_dead_paths(results: Mapping[_Connection, PairResult], dead: Collection[NodePair]) -> bool:
-    """Return whether NodePorts fail, but only on nodes with a `dead` path to an answering node of their cluster."""
+    """Return whether broken pod paths inside a cluster explain why some nodes' NodePorts do not answer.
+
+    They do if each such node has a path in `dead` to a node of its own cluster whose NodePort does answer.
+    """
     answering = {connection.target for connection, result in results.items() if result and result[0] in UNFILTERED}
     silent = {connection.target for connection in results} - answering
     return bool(silent) and all(
@@ -424,10 +429,10 @@ def _bgp_outcomes(
 ) -> Callable[[UnderlayPortProbe], ProbeOutcome]:
     """Return a function that corrects the outcome of a probe between BGP peers for TCP MD5 (RFC 2385).
 
-    The kernel drops the probe's unsigned SYN if it comes from a peer's address. Unless the SYN is known not to have
-    arrived, probes from non-peers decide then. Session state is the last resort, because an established connection can
-    outlive a rule. The same applies to a withheld probe. A firewall may admit only peers, so non-peers decide only if
-    one of them reaches some BGP port.
+    The kernel drops an unsigned SYN from a peer's address, so a timeout does not prove a filter. For such a probe,
+    unless its SYN is known not to have arrived, and for a probe that was not sent, the function uses instead:
+    1. Probes from non-peers, but only if one of them reaches some BGP port, as a firewall may admit only peers.
+    2. Otherwise the session's state. It comes last because an established connection can outlive a firewall rule.
     """
     md5_regions = {peering.region for peering in configuration.peerings if peering.authenticated}
     established = {

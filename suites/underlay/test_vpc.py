@@ -256,9 +256,9 @@ def _routes_to(
 
 
 def _add_blackhole_routes(findings: _Findings, plan: Plan, region: RegionPlan, table: RouteTable) -> None:
-    """Report blackhole routes, except those for remote node subnets, which the caller reports.
+    """Add findings for a table's blackhole routes, except those for remote node subnets, which the caller reports.
 
-    One that is the best match for no planned address is a remark, unless Azure has it by default.
+    A route that affects no planned address is only a remark, and is ignored if Azure creates it by default.
     """
     remote_cidrs = [cidr for other in plan.others(region.name) for cidr in other.node_cidrs]
     subject = ObjectRef(region.name, f"route table {table.name}")
@@ -312,7 +312,10 @@ def test_source_dest_check_permits_pod_traffic(
 
 
 def _mesh_pools(plan: Plan, addressing: Addressing, region: RegionPlan) -> list[AddressPool]:
-    """Return a region's pools that overlap a pod or service CIDR. Disabled ones determine encapsulation too."""
+    """Return a region's IP pools that overlap any planned pod or service CIDR.
+
+    Disabled pools are included, because they too determine how traffic is encapsulated.
+    """
     cidrs = [cidr for other in plan.regions for cidr in (*other.pod_cidrs, other.service_cidr)]
     return [pool for pool in addressing.pools if pool.region == region.name and overlaps(cidrs, pool.cidr)]
 

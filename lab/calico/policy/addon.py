@@ -13,7 +13,10 @@ from meshproof.provision.incluster.network_set_sync import addresses
 
 
 def objects(plan: Plan, region: RegionPlan) -> list[KubeObject]:
-    """Return an empty network set for each role in each other region, and the region's policy."""
+    """Return a region's objects from the policy add-on: its policies, and empty network sets for remote pods.
+
+    There is one network set for each role in each other region.
+    """
     sets = (network_set for remote in plan.others(region.name) for network_set in network_sets(plan, remote).values())
     return [manifest | {"apiVersion": GLOBAL_SETS.api_version} for manifest in (*sets, *policies(plan, region))]
 

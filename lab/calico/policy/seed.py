@@ -33,7 +33,10 @@ _ANNOTATIONS: Schema = {"type": "object", "additionalProperties": _STRING}
 
 
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """Return the default Tier and the region's database policy: the add-on's objects if the lab uses network sets."""
+    """Return the default Tier and the network policy for the region's database pods.
+
+    If the lab selects remote pods by network sets, the policy and the sets are those of meshproof's policy add-on.
+    """
     if topology.policy_peers is PolicyPeers.NETWORK_SETS:
         return [_default_tier(), *addon.objects(topology.plan, region.plan)]
     return [_default_tier(), isolation_policy(topology, region)]

@@ -75,7 +75,7 @@ def metrics(state: AgentState) -> str:
 
 
 def timeout(setting: str, state: AgentState) -> str:
-    """Render `config get` for a timeout of established TCP connections, in nanoseconds."""
+    """Render `config get` for `setting`, a timeout of established TCP connections, as a number of nanoseconds."""
     return f"{parse_duration(state.settings.get(setting, '8000s')).total_seconds() * 1e9:.0f}\n"
 
 

@@ -56,7 +56,10 @@ class PolicyIpcache:
         return self._filter(selector.matches)
 
     def entity(self, name: str, cluster: str) -> frozenset[IPv4Network]:
-        """Return the addresses of a Cilium entity such as `host`; not `all` or `world`, which cannot be enumerated."""
+        """Return the addresses of the Cilium entity `name`, such as `host`.
+
+        `name` must not be `all` or `world`, whose addresses cannot be enumerated.
+        """
         if name == "cluster":
             in_cluster = has_value(CLUSTER_KEY, cluster)
             return self._filter(lambda labels: in_cluster.matches(labels) or any(map(_is_reserved, labels)))

@@ -84,9 +84,9 @@ class PolicyEnforcer:
         return {pod.address: (pod.ingress is not None, pod.egress is not None) for pod in self._loaded or ()}
 
     async def admit(self, pod: KubeObject, labels: Labels, address: IPv4Address) -> None:
-        """Wait until a new pod's rules are loaded, so that it is not connected unprotected.
+        """Wait, up to a timeout, until a new pod's policy rules are loaded, so that it never has unfiltered traffic.
 
-        Return immediately if the agent has not loaded its first table yet.
+        Return immediately if the agent has not yet loaded any policy table into nftables.
         """
         if self._loaded is None:
             return

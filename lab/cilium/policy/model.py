@@ -32,7 +32,7 @@ class MatchOperator(str, Enum):
 
 @dataclass(frozen=True)
 class MatchExpression:
-    """One requirement of a selector. The source `any` matches labels of every source."""
+    """One term of a label selector. A term with the label source `any` matches labels of every source."""
 
     source: str
     key: str
@@ -40,7 +40,7 @@ class MatchExpression:
     values: frozenset[str] = frozenset()
 
     def matches(self, labels: Labels) -> bool:
-        """Return whether the labels satisfy the requirement. A missing label satisfies NotIn."""
+        """Return whether the labels satisfy this selector term. A missing label satisfies NotIn."""
         values = [value for source, key, value in map(split_label, labels) if key == self.key and self._is_from(source)]
         match self.operator:
             case MatchOperator.IN:
@@ -58,7 +58,7 @@ class MatchExpression:
 
 @dataclass(frozen=True)
 class EndpointSelector:
-    """A conjunction of requirements. An empty selector matches everything."""
+    """A label selector, all of whose terms must match. An empty selector matches everything."""
 
     requirements: tuple[MatchExpression, ...] = ()
 
@@ -67,40 +67,43 @@ class EndpointSelector:
         return _match_all(self.requirements, labels)
 
     def has_key(self, key: str) -> bool:
-        """Return whether a requirement uses this Kubernetes label key."""
+        """Return whether a term of the selector uses this Kubernetes label key."""
         return any(term.key == key and term.source in (ANY, K8S) for term in self.requirements)
 
     def has_key_prefix(self, prefix: str) -> bool:
-        """Return whether a requirement uses a Kubernetes label key with this prefix."""
+        """Return whether a term of the selector uses a Kubernetes label key with this prefix."""
         return any(term.key.startswith(prefix) and term.source in (ANY, K8S) for term in self.requirements)
 
     @property
     def is_reserved(self) -> bool:
-        """Whether a requirement uses a `reserved:` label."""
+        """Whether a term of the selector uses a `reserved:` label."""
         return any(term.source == RESERVED for term in self.requirements)
 
     def with_requirements(self, *requirements: MatchExpression) -> EndpointSelector:
-        """Return a copy with additional requirements."""
+        """Return a copy of the selector that also has the given terms."""
         return EndpointSelector((*self.requirements, *requirements))
 
     def without_key(self, key: str) -> EndpointSelector:
-        """Return a copy without the requirements on this key."""
+        """Return a copy of the selector without its terms on the label key `key`."""
         return EndpointSelector(tuple(term for term in self.requirements if term.key != key))
 
 
 @lru_cache(maxsize=4096)
 def _match_all(requirements: tuple[MatchExpression, ...], labels: Labels) -> bool:
-    """Match all requirements. Cached, because every agent re-evaluates every identity on each pod change."""
+    """Return whether the labels satisfy all terms of a selector.
+
+    Cached, because every Cilium agent re-evaluates every identity on each pod change.
+    """
     return all(requirement.matches(labels) for requirement in requirements)
 
 
 def has_value(key: str, value: str) -> MatchExpression:
-    """Return the requirement that a Kubernetes label has this value."""
+    """Return a selector term that matches if the Kubernetes label `key` has this value."""
     return MatchExpression(K8S, key, MatchOperator.IN, frozenset({value}))
 
 
 def exists(key: str) -> MatchExpression:
-    """Return the requirement that a Kubernetes label exists."""
+    """Return a selector term that matches if the Kubernetes label `key` exists."""
     return MatchExpression(K8S, key, MatchOperator.EXISTS)
 
 

@@ -67,7 +67,10 @@ def default_deny(region: LabRegion, exempt: Sequence[str]) -> KubeObject:
 
 
 def _section(plan: Plan, policy: PolicyPlan, region: LabRegion, side: str) -> Iterable[dict[str, Any]]:
-    """Yield a rule for each allowed flow into (`side` is "from") or out of ("to") the database pods."""
+    """Yield a Cilium rule for each flow of the database pods that the plan allows.
+
+    `side` is "from" for the ingress rules, and "to" for the egress rules.
+    """
     for flow in policy.allow:
         ends = {"from": (flow.target, flow.source), "to": (flow.source, flow.target)}
         local, peer = ends[side]

@@ -164,7 +164,10 @@ def _bind_admin(region: LabRegion, name: str, subject: Mapping[str, str]) -> Cre
 
 
 def _edit_kubeconfig(region: LabRegion, remote: LabRegion, entry: str, key: str, value: str | None) -> EditSecret:
-    """Return a step that sets `key` (None removes it) in the "user" or "cluster" entry of `remote`'s kubeconfig."""
+    """Return a step that edits the kubeconfig with which `region` accesses the cluster of `remote`.
+
+    It sets `key` in the kubeconfig's `entry`, "user" or "cluster", to `value`. None removes the key.
+    """
 
     def change(values: SecretData, _admin: LabAdmin) -> SecretData:
         document = json.loads(values["kubeconfig"])

@@ -233,7 +233,7 @@ def _replace_certificate(region: LabRegion, secret: str, name: str) -> EditSecre
 
 
 def _serves_anyone(region: LabRegion) -> Confirm:
-    """Return a condition that a kvstore responds to a client without a certificate."""
+    """Return a condition that the region's Cluster Mesh etcd responds to a client without a certificate."""
     node = region.nodes[0]
     url = f"https://{node.address}:{region.kvstore_port}/version"
     program = (

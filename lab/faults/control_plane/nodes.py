@@ -12,9 +12,10 @@ from meshproof.model.plan import Cni
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the CNI faults of the last region: a second plugin, a stuck rollout and control plane outage effects.
+    """Yield CNI faults: a second CNI plugin, a stuck rollout, and failures that show during a control plane outage.
 
-    Those on a single node are on its last node. The checks stop the control plane of that region.
+    All are in the last region, because the checks stop that region's mesh control plane. A fault on a single node is
+    on the region's last node.
     """
     region = lab.regions[-1]
     node = region.nodes[-1]

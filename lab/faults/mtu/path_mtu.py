@@ -83,13 +83,13 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def tunnel_mtu_too_small(region: LabRegion, steps: Sequence[Step]) -> Fault:
-    """Return the fault for steps that lower the tunnel MTU below the pod MTU."""
+    """Return a `Fault` made of `steps`, which must lower the region's tunnel MTU below the pod MTU."""
     summary = f"the tunnel MTU in {region.name} is {LOW_TUNNEL_MTU}, below the pod MTU"
     return Fault("tunnel-mtu-below-pod-mtu", summary, Layer.MTU, "NET-MTU-002", tuple(steps))
 
 
 def pod_mtu_too_large(region: LabRegion, step: Step, confirm: Confirm) -> Fault:
-    """Return the fault for a step that raises the pod MTU to the underlay MTU."""
+    """Return a `Fault` made of `step`, which must raise the region's pod MTU to the underlay MTU."""
     summary = f"the pod MTU in {region.name} equals the underlay MTU, ignoring the encapsulation overhead"
     follows = PERFORMANCE | {"NET-MTU-002", "NET-MTU-008"}
     return Fault(
@@ -104,7 +104,7 @@ def pod_mtu_too_large(region: LabRegion, step: Step, confirm: Confirm) -> Fault:
 
 
 def pod_mtu_unequal(region: LabRegion, step: Step, confirm: Confirm) -> Fault:
-    """Return the fault for a step that lowers the pod MTU of one cluster, which packets of remote pods then exceed."""
+    """Return a `Fault` made of `step`, which must lower the region's pod MTU below that of the other clusters."""
     summary = f"the pod MTU in {region.name} is lower than in the other clusters"
     return Fault(
         name="pod-mtu-unequal",

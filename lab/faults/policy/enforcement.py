@@ -204,7 +204,7 @@ def undeclared_allow_rules(region: LabRegion, *, namespace: Step, address: Step,
 
 
 def other_pods_isolated(region: LabRegion, source: LabRegion, step: Step) -> Fault:
-    """Return the fault for a step that denies traffic from `source` to non-database pods in `region`."""
+    """Return a `Fault` made of `step`, which must deny traffic from `source` to non-database pods in `region`."""
     summary = f"{region.name} denies traffic from {source.name} to non-database pods"
     # The selector may briefly match no pod.
     return policy_fault("policy-isolates-other-pods", summary, "NET-POL-001", step, follows=DENIALS | {"NET-POL-004"})

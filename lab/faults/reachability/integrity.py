@@ -12,14 +12,17 @@ from meshproof.model.layer import Layer
 def faults(lab: LabTopology) -> Iterator[Fault]:
     """Yield the faults that corrupt TCP payloads or tamper with TCP handshakes, while connections still succeed.
 
-    They are on workers, and also on control plane nodes, which take no part in the bulk transfers.
+    Some faults are on workers. Others are on control plane nodes, which the checks' bulk transfers do not use.
     """
     yield from _payloads(lab)
     yield from _handshakes(lab)
 
 
 def _overwrite(node: LabNode, match: str, *, every: int) -> NftFilter:
-    """Return a step that zeroes two payload bytes in one of `every` large TCP packets. nftables mends the checksum."""
+    """Return a step that zeroes two payload bytes in every Nth large TCP packet that matches; N is `every`.
+
+    nftables corrects the checksum, so TCP does not detect the corruption.
+    """
     rule = f"{match} meta l4proto tcp meta length > 1000 numgen inc mod {every} == 0 @ih,800,16 set 0"
     return NftFilter(node_location(node), chain("forward", rule))
 

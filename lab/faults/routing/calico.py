@@ -309,7 +309,7 @@ def _pools(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _convergence(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the route convergence faults, which show when a block is added or a node is drained or restarted.
+    """Yield the route convergence faults, which show when an IPAM block is added or a node is drained or restarted.
 
     The checks drain and restart the last node of the first region, so the faults concern that node.
     """

@@ -12,8 +12,8 @@ from meshproof.model.plan import Cni
 
 
 def missing_steps(lab: LabTopology) -> Iterator[Fault]:
-    """Yield faults that each omit or mistype one step of the mesh's set-up; with native routing, only network steps.
+    """Yield faults that each omit or mistype one step of the mesh's set-up. The lab must have a database.
 
-    The lab must have a database.
+    With native routing, only the steps that set up the cloud network are covered.
     """
     return discover_faults(f"{__name__}.network" if lab.cni is Cni.NATIVE else __name__, lab)

@@ -97,14 +97,20 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _close_kvstore(lab: LabTopology, region: LabRegion) -> Step:
-    """Return a step that denies the kvstore's port to other regions, and restarts it to end older connections."""
+    """Return a step that blocks the port of a region's Cluster Mesh etcd for the other regions.
+
+    The step also restarts etcd, to end existing connections.
+    """
     remote = tuple(other.plan.node_cidr for other in lab.regions if other is not region)
     rule = SecurityRule("Deny", False, TCP, remote, (region.kvstore_port, region.kvstore_port), priority=400)
     return WithRestart(add_rule(lab, region, rule), region.name, KVSTORE)
 
 
 def _disconnect(region: LabRegion, remote: LabRegion) -> tuple[Step, ...]:
-    """Return steps that remove `remote` from the Cluster Mesh configuration of `region`: its Secret key and aliases."""
+    """Return steps that remove `remote` from the Cluster Mesh configuration of `region`.
+
+    They delete the remote cluster's key from the Cluster Mesh Secret, and its hostAliases from the Cilium DaemonSet.
+    """
 
     def without_aliases(agents: dict[str, Any]) -> dict[str, Any]:
         aliases = agents["spec"]["template"]["spec"]["hostAliases"]
@@ -148,7 +154,7 @@ class RollOutAgents:
 
 @dataclass(frozen=True)
 class UseOwnCa:
-    """Issue a cluster's certificates from a new CA, which has the same name as that of the mesh."""
+    """A fault step that reissues a cluster's Cluster Mesh certificates from a new CA with the shared CA's name."""
 
     region: LabRegion
 

@@ -21,7 +21,10 @@ from meshproof.model.setup import SetupStep
 
 @dataclass(frozen=True)
 class RestartPodAfterwards:
-    """A fault step that deletes a pod only on healing, as the kubelet would take minutes to retry a failed mount."""
+    """A fault step that does nothing when applied, and deletes a pod when healed.
+
+    It is for faults that break a volume mount, which the kubelet would otherwise take minutes to retry.
+    """
 
     region: str
     path: str

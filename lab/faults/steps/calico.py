@@ -70,12 +70,12 @@ def restart_session_every(node: LabNode, peer: LabNode, *, seconds: int) -> RunP
 
 @dataclass(frozen=True)
 class AwaitBirdUptime:
-    """Wait until a node's BIRD is past the time after its start in which sessions may restart."""
+    """A fault step that waits until a node's BIRD is past its start-up period, in which session flaps are tolerated."""
 
     node: LabNode
 
     def apply(self, admin: LabAdmin) -> None:
-        """Wait until BIRD has run for longer than its startup time."""
+        """Wait until BIRD's uptime exceeds its start-up period of `STARTUP` seconds."""
         uptime = timedelta(seconds=STARTUP + 5)
 
         def has_settled() -> bool:

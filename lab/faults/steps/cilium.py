@@ -273,16 +273,16 @@ def remove_cluster_label(rules: Rules) -> None:
 
 
 def add_scraper_rule(rules: Rules) -> None:
-    """Append a copy of the client rule for a metrics scraper, with a misspelt label."""
+    """Append a Cilium policy rule for a metrics scraper: a copy of the clients' ingress rule with a misspelt label."""
     rule = deepcopy(rules[FROM_CLIENTS])
     _peer([rule], 0)["matchLabels"]["app"] = "prometeus"
     rules.append(rule)
 
 
 def misspell_field(policy: dict[str, Any]) -> dict[str, Any]:
-    """Return a patch that misspells `fromEndpoints` in a Cilium policy; only the last-applied annotation keeps it.
+    """Return a patch that misspells `fromEndpoints` in a Cilium policy, as `kubectl apply --validate=false` allows.
 
-    This is the effect of `kubectl apply --validate=false`: the API server prunes the unknown field.
+    The API server prunes the unknown field, so the misspelling remains only in the last-applied annotation.
     """
     spec = deepcopy(policy["spec"])
     spec["ingress"][FROM_CLIENTS]["fromEndpoint"] = spec["ingress"][FROM_CLIENTS].pop("fromEndpoints")
@@ -301,7 +301,10 @@ def ruleset_lacks(region: LabRegion, text: str) -> Confirm:
 
 
 def policy_lacks(region: LabRegion, section: str = "", text: str = "") -> Confirm:
-    """Return a condition that no nftables rule of the database's policy in `section` ("" for all) contains `text`."""
+    """Return a condition that no nftables rule compiled from the database's Cilium policy contains `text`.
+
+    `section` limits it to one of the policy's rule lists, such as "ingress"; "" means all.
+    """
     return rules_lack(region, TABLE, f"ccnp/{NAME}/{section}", text)
 
 

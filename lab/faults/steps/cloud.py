@@ -123,7 +123,7 @@ def edit_security_group(lab: LabTopology, region: LabRegion, change: ChainEdit) 
 
 
 def add_rule(lab: LabTopology, region: LabRegion, rule: SecurityRule) -> EditRouterChain:
-    """Return a step that adds a rule to the security group of a region's nodes. Only Azure keeps its priority."""
+    """Return a step that adds a rule to the security group of a region's nodes. Only Azure uses the rule's priority."""
     return edit_security_group(lab, region, with_rule(rule if lab.cloud == AZURE else replace(rule, priority=None)))
 
 

@@ -120,9 +120,9 @@ def standby_regions(admin: LabAdmin) -> Sequence[str]:
 
 
 def has_failed_over(lost: str) -> Confirm:
-    """Return a condition that Patroni has a leader and a sync standby, and no member in `lost`; true on CockroachDB.
+    """Return a condition that the database has failed over from the region `lost`. It always holds on CockroachDB.
 
-    After the loss of the region `lost`, it takes Patroni's TTL to become true.
+    Patroni must have a leader, a synchronous standby and no member in `lost`, which takes Patroni's TTL after the loss.
     """
 
     def confirm(admin: LabAdmin) -> bool:

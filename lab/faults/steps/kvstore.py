@@ -53,7 +53,10 @@ def remove_key(region: LabRegion, key: str) -> Reaction:
 
 
 def restore_deleted(region: LabRegion, kind: str) -> RunProcess:
-    """Return a step that keeps writing deleted pod IPs ("addresses") or Service "backends" back to a kvstore."""
+    """Return a step that keeps writing deleted entries back to a region's Cluster Mesh etcd.
+
+    `kind` selects the entries: "addresses" for pod IPs, or "backends" for Service backends.
+    """
     return RunProcess(node_location(region.nodes[0]), lambda admin: _command(admin, region, kind))
 
 

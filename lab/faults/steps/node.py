@@ -56,7 +56,7 @@ class DeviceDown:
         return [route for route in routes if "proto bird" not in route]
 
     def heal(self, admin: LabAdmin, saved: list[str]) -> None:
-        """Bring the device up with its saved routes. One through a gateway needs the route to that gateway first."""
+        """Bring the device up and add the `saved` routes: direct routes first, since routes via a gateway need them."""
         admin.run(self.location, ["ip", "link", "set", self.device, "up"])
         for route in sorted(saved, key=lambda route: " via " in route):
             admin.run(self.location, ["ip", "route", "replace", *route.split(), "dev", self.device])
@@ -235,7 +235,10 @@ class RunProcess:
 
 
 def crash_during_run(region: LabRegion, pods: str) -> RunProcess:
-    """Return a step that kills the containers of the first pod at an API path, once, when probe pods have started."""
+    """Return a step that waits until meshproof's probe pods have started, and then kills a pod's containers once.
+
+    `pods` is the API path of the pod, or of a list of pods of which the first is used.
+    """
 
     def command(admin: LabAdmin) -> Sequence[str]:
         found = admin.get(region.name, pods) or {}
@@ -273,8 +276,8 @@ def while_down(
 ) -> RunProcess:
     """Return a step that runs a script on `node`, which applies `reaction` while all `servers` refuse a TCP port.
 
-    This simulates a health script. A timeout does not count as a failure. The reaction lasts for `hold_down` after a
-    server has recovered.
+    This simulates a health script. `reaction` supplies two commands: one runs when all servers refuse connections, and
+    the other undoes it `hold_down` after a server has recovered. A timeout does not count as a refusal.
     """
     arguments = [[str(server.address) for server in servers], port, hold_down.total_seconds()]
     return RunProcess(
@@ -309,7 +312,10 @@ CORDON_TIMEOUT = timedelta(seconds=20)
 
 
 def when_cordoned(node: LabNode, effect: Confirm) -> Confirm:
-    """Return a condition that cordons and uncordons a node, and raises FaultError unless `effect` comes and goes."""
+    """Return a condition that cordons a node, waits for `effect` to hold, uncordons it, and waits for `effect` to end.
+
+    The condition raises FaultError if either wait times out.
+    """
 
     def cordon(admin: LabAdmin, *, unschedulable: bool | None) -> None:
         admin.patch(node.region, node_path(node), {"spec": {"unschedulable": unschedulable}})

@@ -38,7 +38,7 @@ def all_of(*confirms: Confirm) -> Confirm:
 
 
 def create_service(region: str, name: str, annotations: Mapping[str, str], **spec: Any) -> Create:
-    """Return a step that creates a Service for port 80 in `kube-system`, a namespace of the mesh."""
+    """Return a step that creates a Service for port 80 in the `kube-system` namespace, which is part of the mesh."""
     metadata = {"name": name, "annotations": dict(annotations)}
     manifest = {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"ports": [{"port": 80}], **spec}}
     return Create(region, SERVICES, manifest)
@@ -98,9 +98,10 @@ class EditObject:
 
 @dataclass(frozen=True)
 class SyncVolumes:
-    """Change a ConfigMap or Secret, and annotate the pods at the API path `pods` that mount it.
+    """A fault step that applies `change` to a ConfigMap or Secret, and makes the pods that mount it see it at once.
 
-    A kubelet updates a pod's volumes when the pod changes, and otherwise only about once a minute.
+    It annotates the pods at the API path `pods`, because a kubelet updates a pod's volumes when the pod changes, and
+    otherwise only about once a minute.
     """
 
     region: str

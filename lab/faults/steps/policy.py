@@ -35,7 +35,7 @@ def table_has(region: LabRegion, table: str, text: str, *, present: bool = True)
 def rules_lack(region: LabRegion, table: str, comment: str, text: str = "") -> Confirm:
     """Return a condition that no nftables rule in a region has both the comment prefix `comment` and `text`.
 
-    In a lab with other teams' workloads, the table also has the rules of other policies.
+    The prefix singles out one policy: in a lab with other teams' workloads, the table also has their policies' rules.
     """
 
     def confirm(admin: LabAdmin) -> bool:

@@ -8,9 +8,10 @@ from meshproof.model.setup import SetupStep
 def left_out(
     name: str, step: SetupStep, steps: tuple[Step, ...], *names: str, confirm: Confirm = lambda _: True
 ) -> Fault:
-    """Return the fault "setup-NAME", whose `steps` undo or mistype the set-up step `step`. It names no requirement.
+    """Return the fault "setup-NAME", whose `steps` undo or mistype the mesh set-up step `step`.
 
-    Any requirement may report it.
+    The fault expects no particular requirement to be violated. `names` are regular expressions that the report's first
+    root cause must match.
     """
     summary = f"a step is missing or wrong: {step.value}"
     return Fault(f"setup-{name}", summary, Layer.CONTROL, "", steps, confirm, database=True, names=names, left_out=step)

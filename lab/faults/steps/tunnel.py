@@ -52,7 +52,9 @@ def tunnel_of(lab: LabTopology) -> Tunnel:
 
 @dataclass(frozen=True)
 class TunRelay:
-    """Relay packets of a node through a TUN device. The second forwarding pass decrements their TTL.
+    """A fault step that relays some of a node's packets through a TUN device, to delay or alter them.
+
+    The node forwards these packets one more time, which decrements their TTL.
 
     Attributes:
         selector: an `ip rule` selector for the packets to relay.

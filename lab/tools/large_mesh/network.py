@@ -122,8 +122,9 @@ def _run(argv: Sequence[str], stdin: str) -> None:
 def relay() -> None:
     """Delay each packet of the TUN device by half a round trip and write it back, forever. Many kernels lack netem.
 
-    All regions share this process and the host's cores with hundreds of agents. At their priority it would lag, and
-    its device would drop packets that no network does. Segmentation offload reduces the packets that it handles.
+    This one process serves all regions, and shares the host's cores with hundreds of agents. It raises its priority,
+    because it would otherwise lag, and the TUN device would drop packets that a real network would not. Segmentation
+    offload reduces the number of packets that the process handles.
     """
     tun = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
     fcntl.ioctl(tun, _TUNSETIFF, struct.pack("16sH", DEVICE.encode(), _IFF_TUN_NO_PI_VNET_HDR))

@@ -201,7 +201,7 @@ def _controller(kind: str, namespace: str, name: str, labels: dict[str, str], po
 
 
 def _with_pods(region: Region, owner: KubeObject, places: Iterable[tuple[int, str]]) -> Iterator[KubeObject]:
-    """Yield a controller, and a pod for each (node, address)."""
+    """Yield the workload object `owner`, and then one of its pods for each (node number, pod address) in `places`."""
     yield owner
     identity, template = owner["metadata"], owner["spec"]["template"]
     reference = {"apiVersion": "apps/v1", "kind": owner["kind"], "name": identity["name"], "uid": identity["uid"]}

@@ -159,7 +159,7 @@ def _start_api_server(region: Region) -> subprocess.Popen[bytes]:
 def _start_cluster_services(region: Region, nodes: int) -> None:
     """Start a region's controller manager and CoreDNS, and create its probe pods' network namespaces in advance.
 
-    Real nodes would create these namespaces all at once.
+    Real nodes would create these namespaces in parallel, so a run should not have to wait for them one by one.
     """
     kubeconfig = f"{region.name}.kubeconfig"
     _start(

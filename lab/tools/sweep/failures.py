@@ -90,6 +90,6 @@ _BY_KIND: Mapping[str, Mapping[str, Failure]] = {
 
 
 def failures_of(kind: str, content: str) -> dict[str, Failure]:
-    """Return the failure modes of a request by name."""
+    """Return the ways in which a request of this kind can be made to fail, by name."""
     batched = re.findall(r"^query (\S+)", content, re.MULTILINE)
     return {**_BY_KIND[kind], **{f"{name}-fails": partial(_command_fails, name) for name in batched}}

@@ -64,9 +64,10 @@ def evaluate(check: Check, plan: Plan, families: Mapping[str, Any]) -> ReplayedV
 
 
 def is_flip(before: ReplayedVerdict, after: ReplayedVerdict, failure: str) -> bool:
-    """Return whether an injected failure changed a verdict other than to inconclusive, or not tested if "forbidden".
+    """Return whether an injected request failure changed a check's verdict in a way that is not allowed.
 
-    Staying met over fewer objects counts as a flip: a violation among the others would have been hidden.
+    A verdict may become inconclusive or, if `failure` is "forbidden", not tested. A verdict that stays met must not
+    cover fewer objects, because a violation among the omitted objects would have been hidden.
     """
     if after.outcome is before.outcome:
         return after.outcome is Outcome.MET and after.examined < before.examined
@@ -112,7 +113,10 @@ def sweep(recording: SweepRecording, family: str, sample: int | None = None) -> 
 def _observations(
     recording: SweepRecording, family: str, result: SweepResult, sample: int | None
 ) -> Iterator[tuple[InjectionPoint | None, Any]]:
-    """Yield the facts of a replay without a failure, then those of each point. Update the counts in `result`."""
+    """Replay a family's observer, and yield (injected failure, facts): first with None, then for each failure.
+
+    The counts of requests and of injected failures in `result` are updated.
+    """
     if live := recording.live.get(family):
         result.requests, result.points = len({point.request for point in live}), len(live)
         yield from live.items()

@@ -23,7 +23,7 @@ class AddedRegions:
     Attributes:
         evidence: a clause for reports, such as "every cluster is configured to connect to ...".
         cidrs: the CIDRs outside the plan that every cluster accepts as another cluster's.
-        has_members: the database runs in those regions. Otherwise a region may as well be half removed.
+        has_members: the database runs in those regions. If not, they may be partly removed rather than new.
     """
 
     evidence: str
@@ -127,7 +127,7 @@ class MeshExtent:
         return frozenset(cidr for cidr in self._in_every_cluster(accepted) if not overlaps(planned, cidr))
 
     def _may_have_members(self, region: str) -> bool:
-        """Return whether the database may have a member in a region. One in no other planned region counts too.
+        """Return whether the database may have a member in a region: any that is not in another planned region.
 
         A dead member has no region once it has left gossip, and a locality may have another name for the region.
         """
@@ -141,7 +141,8 @@ class MeshExtent:
     def _may_be_forwarded(self, region: str) -> bool:
         """Return whether a cluster still forwards the region's DNS zone; True if no DNS facts were gathered.
 
-        A peer that has a DNS name looks like a missing one, so a removed region's zone must have been given up too.
+        A peer that is configured by DNS name looks like a missing peer. A region therefore counts as removed only if
+        its zone is no longer forwarded either.
         """
         return self.dns is None or any(owner.name == region for _, owner, _ in planned_forwards(self.plan, self.dns))
 

@@ -178,7 +178,8 @@ class RegionTraffic:
     def _may_be_lost_in_the_network(self, pair: Pair) -> bool:
         """Return whether two regions' pod traffic may be lost between the nodes, rather than on one of them.
 
-        A CNI that no longer sets up new pods also cuts them off within their cluster. Only a trace rules it out.
+        If pod traffic also fails within one of the two clusters, its CNI may no longer set up new pods. The result is
+        then False, unless a trace shows a loss in the network.
         """
         losses = [
             traced.loss for traced in self.losses if {traced.flow.source.region, traced.flow.target.region} <= pair
@@ -220,7 +221,7 @@ class RegionTraffic:
 
     @cached_property
     def _without_bgp(self) -> frozenset[Pair]:
-        """The region pairs in which both ends try to open their sessions, and none gets an answer."""
+        """The region pairs in which both ends try to open their BGP sessions, and no attempt gets an answer."""
         silent = {direction for direction, sessions in self._sessions.items() if all(map(is_unanswered, sessions))}
         return _pairs(direction for direction in silent if direction[::-1] in silent)
 

@@ -36,7 +36,10 @@ def find_disagreements(plan: Plan, policies: Policies, enforcement: Enforcement)
 
 
 def _is_comparable(flow: ObservedFlow) -> bool:
-    """Return whether a probe can be compared with its prediction: it tests no propagation, and its target works."""
+    """Return whether a probe's result can be compared with the decision that the policies predict.
+
+    The probe must not be a test of how fast policy changes propagate, and its target must be healthy.
+    """
     return flow.trial.mode not in PROPAGATION_MODES and flow.target.healthy
 
 

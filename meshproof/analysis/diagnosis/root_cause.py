@@ -132,7 +132,7 @@ class Violation:
 
     @property
     def objects(self) -> set[tuple[str, str]]:
-        """The kind and name of each object that a setting of the violation's findings names."""
+        """The (kind, name) of each API object in which the violation's findings blame a field (`Finding.setting`)."""
         settings = (located.finding.setting for located in self.findings)
         return {(setting.kind, setting.name) for setting in settings if setting}
 
@@ -214,7 +214,7 @@ def find_causes(effect: Violation, violated: Sequence[Violation]) -> tuple[str, 
 
 
 def describe_links(violated: Sequence[Violation]) -> Iterator[str]:
-    """Yield a sentence for each violation that explains another, and for each pair of root causes that may be one."""
+    """Yield a sentence for each violation that explains another, and for root causes that may be the same fault."""
     causes = {effect: _causes(effect, violated) for effect in violated}
     for effect, reasons in causes.items():
         for cause, reason in reasons.items():
@@ -244,7 +244,10 @@ def divide_findings(
 
 
 def _with_isolated_node(paths: Violation, violated: Sequence[Violation], topology: Topology) -> Violation:
-    """Return `paths` with `isolated` set, if all end at one node that neither its own cluster nor another reaches."""
+    """Return the violation `paths`, with `isolated` set if its failed paths all have one isolated node at an end.
+
+    A node is isolated if its paths fail both within its cluster and to other clusters.
+    """
     for other in violated:
         for remote, local in ((paths, other), (other, paths)):
             is_local = local.requirement.per_path and all(extent.is_local_path for extent in local.extents)
@@ -255,7 +258,7 @@ def _with_isolated_node(paths: Violation, violated: Sequence[Violation], topolog
 
 
 def _follows_from_network(pod: Violation, violated: Sequence[Violation]) -> bool:
-    """Return whether a pod crashes, waits or is not Ready, and a fault that can cause that was found on its paths."""
+    """Return whether a pod that crashes, waits or is not Ready can be a symptom of a network fault in `violated`."""
     if not (pod.state and pod.state.may_follow_from_network):
         return False
     as_symptom = replace(pod, layer=None)
@@ -437,7 +440,7 @@ def _have_different_settings(one: Violation, other: Violation) -> bool:
 
 
 def _is_beyond_objects(named: Violation, other: Violation) -> bool:
-    """Return whether `other` has a path outside all clusters with an object that the findings of `named` blame."""
+    """Return whether a finding of `other` lies wholly outside the clusters in which `named` blames an API object."""
     regions = {located.finding.setting.region for located in named.findings if located.finding.setting}
     if not regions or named.setting:
         return False
@@ -513,7 +516,7 @@ def _link_on_path(cause: Violation, effect: Violation) -> Link:
 
 
 def _link_to_symptom(cause: Violation, effect: Violation) -> Link:
-    """Decide whether `cause` explains an effect whose findings name the only requirement that they follow from."""
+    """Decide whether `cause` explains `effect`, which can follow only from the requirement `effect.symptom_of`."""
     if effect.symptom_of not in _broken_by(cause.requirement):
         return Link(False, f"the effect can follow only from {effect.symptom_of}")
     if _is_elsewhere(cause, effect):
@@ -546,14 +549,18 @@ def _link_in_catalogue(cause: Violation, effect: Violation) -> Link:
 
 
 def _may_miss_updates(effect: Violation) -> bool:
-    """Return whether a violation is of DNS or of Services, whose servers watch the API, and shows no other layer."""
+    """Return whether a violation may be due to missed updates from the API server.
+
+    That holds for requirements on DNS and Services, whose servers watch the API, unless a finding shows a layer.
+    """
     return effect.layer is None and effect.requirement.layer in (Layer.DNS, Layer.SERVICE)
 
 
 def _shared_node(remote: Violation, other: Violation) -> Place | None:
-    """Return the one node that all findings of both violations share, if `remote` is of cross-cluster paths.
+    """Return the one node that all findings of both violations share, or None.
 
-    Such paths are the cause, because they single out the node even in a cluster of two.
+    `remote` must be a violation of cross-cluster paths. Only those single out a node even in a cluster of two nodes,
+    so `remote` is taken as the cause.
     """
     if not (remote.requirement.per_path and all(extent.is_remote_path for extent in remote.extents)):
         return None
@@ -562,15 +569,18 @@ def _shared_node(remote: Violation, other: Violation) -> Place | None:
 
 
 def _supplies_values(cause: Violation, step: Violation) -> bool:
-    """Return whether `cause` violates an addressing requirement and `step` does not, so that `step` may follow.
+    """Return whether `cause` violates an addressing requirement and the violation `step` does not.
 
-    A wrong address plan makes the objects that are compared with it look wrong.
+    `cause` may then explain `step`: a wrong address plan makes the objects that are compared with it look wrong.
     """
     return cause.requirement.layer is Layer.ADDRESSING and step.requirement.layer is not Layer.ADDRESSING
 
 
 def _link_to_down(cause: Violation, effect: Violation) -> Link:
-    """Decide whether `cause` explains why `effect` is down. Only a node, the CNI's agent or an IP pool can."""
+    """Decide whether `cause` explains `effect`, a violation about a node, pod or workload that is down.
+
+    The only possible causes are a node or a CNI agent that is down, and an IP pool that gives a pod no address.
+    """
     if not cause.is_down:
         return Link(False, "no network fault explains what is down")
     if effect.state is None or cause.effects is not None or cause.regions.isdisjoint(effect.regions):
@@ -596,7 +606,7 @@ def _lacks_agent(effect: Violation, cause: Violation) -> bool:
 
 
 def _link_from_down(down: Violation, effect: Violation) -> Link:
-    """Decide whether something that is down explains a violation of another kind."""
+    """Decide whether `down`, a violation about a region, node or workload that is down, explains `effect`."""
     if effect.requirement is down.requirement:
         if effect.effects != () and effect.state is None and _overlaps(down, effect):
             return Link(True, "the same requirement finds something down in the same place")
@@ -641,7 +651,10 @@ def _hides_new_pods(cause: Violation, effect: Violation) -> bool:
 
 
 def _is_evidence_of_harm(failure: Violation, advisory: Violation) -> bool:
-    """Return whether a failure measures what an advisory puts at risk, and not something further up the stack."""
+    """Return whether the violation `failure` can be the harm of which `advisory` warns.
+
+    It can if its layer is DNS or lower, or if the catalogue lists it as a direct effect of the advisory's requirement.
+    """
     is_network_failure = failure.layer_index <= _LAYER_INDEX[Layer.DNS]
     return is_network_failure or _directly_linked(advisory, failure)
 

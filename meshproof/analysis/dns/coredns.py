@@ -302,7 +302,10 @@ def max_cache_seconds(block: ServerBlock, ttl: int, name: str, kind: str = "succ
 
 
 def kept_ttl(block: ServerBlock, seconds: int) -> int:
-    """Return the TTL of a response when it is last served from a cache of `seconds`: 0, except with `keepttl`."""
+    """Return the TTL that a response has when the block's cache serves it for the last time, after `seconds`.
+
+    That is 0, unless the cache has the option `keepttl`.
+    """
     cache = block.first("cache")
     return seconds - _stale_seconds(cache) if cache and cache.option("keepttl") else 0
 

@@ -163,7 +163,7 @@ def _add_block(files: Files, config: DnsConfiguration, zone: str, block: str) ->
 
 
 def _can_be_edited(config: DnsConfiguration, changed: Files) -> bool:
-    """Return whether the changed ConfigMaps can be patched safely: no controller owns them, and a version is known."""
+    """Return whether the changed ConfigMaps can be patched: no controller owns them, and a resourceVersion is known."""
     main = config.files[0][0].partition("/")[0] if config.files else ""
     config_maps = {name.partition("/")[0] for name in changed}
     if not dict(config.resource_versions).get(main):

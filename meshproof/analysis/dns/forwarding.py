@@ -110,7 +110,7 @@ def trace_from_pod(dns: Dns, region: str, name: str) -> tuple[QueryHandling, ...
 def remote_zone(plan: Plan, dns: Dns, region: str, owner: str) -> str:
     """Return the DNS zone of the region `owner` that the pods of `region` must be able to resolve.
 
-    Without a database, it is a namespace that this region forwards to the owner, or else one that another region does.
+    If the plan has no database, prefer a namespace's zone that `region`, or else another region, forwards to `owner`.
     """
     if not plan.database and not plan.uses_clusterset:
         for client, corefile in sorted(all_corefiles(dns), key=lambda pair: pair[0] != region):
@@ -141,7 +141,7 @@ def forwards_to(dns: Dns, client: str, owner: str, forward: Forward) -> bool:
 def untested_without_zones(plan: Plan, dns: Dns) -> Verdict | None:
     """Return "not tested" if the plan has no shared DNS zones and some region's zone is not forwarded; else None.
 
-    The zones that are forwarded may then be those of one application, which the other clusters do not need.
+    Any existing forwarding may then serve a single application, and does not imply that all clusters need it.
     """
     if plan.has_shared_zones:
         return None

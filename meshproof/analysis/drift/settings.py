@@ -206,7 +206,10 @@ def policy_settings(facts: Policies, context: Context) -> Settings:
 
 
 def _synced_addresses(facts: Policies, plan: Plan) -> Callable[[IPv4Address], bool]:
-    """Return a predicate for the addresses of test pods, deleted pods and pods that have a policy role."""
+    """Return a predicate for the addresses that a controller may add to, or remove from, a policy's address list.
+
+    They are the addresses of test pods, deleted pods and pods that have a policy role.
+    """
     roles = plan.policy.roles if plan.policy else ()
     known = {pod.address: not pod.host_network and any(map(pod.has_role, roles)) for pod in facts.endpoints}
     known |= {address: True for address in facts.transient if isinstance(address, IPv4Address)}

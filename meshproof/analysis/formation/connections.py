@@ -56,7 +56,7 @@ def peer_port(plan: Plan, source: str, target: str) -> int:
 
 
 def is_http_open(plan: Plan, region: str) -> bool:
-    """Return whether a region's health and metrics endpoints may be requested, which its own clients do."""
+    """Return whether policy lets a region's own clients reach the database's HTTP port for health and metrics."""
     return may_connect(plan, region, region, database_of(plan).console_port)
 
 

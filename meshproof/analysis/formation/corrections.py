@@ -57,9 +57,9 @@ def with_setup_step(plan: Plan, workloads: Workloads, down: Down, finding: Findi
 
 
 def _with_missing_secret(plan: Plan, down: Down, finding: Finding) -> Finding:
-    """Return a pod's finding with the certificate step, and a fix if possible, if it lacks a certificate Secret.
+    """If a database pod is down for lack of a certificate Secret, add that set-up step, and any fix, to its finding.
 
-    `meshproof init` reads no Secret, so the environment file may not have its name.
+    `meshproof init` reads no Secret, so the environment file may not have the Secret's name. There is then no fix.
     """
     match = MISSING_SECRET.search(down.problem.message)
     if match is None or not _SECRET_NAME.fullmatch(match["secret"]):

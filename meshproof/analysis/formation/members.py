@@ -88,7 +88,10 @@ def member_of(plan: Plan, node: DatabaseNode) -> PlannedMember | None:
 
 
 def advertised_member(plan: Plan, node: DatabaseNode) -> PlannedMember | None:
-    """Return the pod, existing or not, whose name a database node advertises; None unless valid in all regions."""
+    """Return the pod, existing or not, whose DNS name a database node advertises.
+
+    Return None unless that name refers to the pod in every region.
+    """
     database, host = database_of(plan), host_of(node.advertised).lower().removesuffix(".")
     pod = host.partition(".")[0]
     for region in sorted(plan.regions, key=lambda region: region.name != node.region):

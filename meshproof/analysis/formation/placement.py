@@ -82,8 +82,8 @@ def loses_quorum(
 ) -> bool:
     """Return whether a group of ranges (`unit`) would lose its quorum if these regions were lost.
 
-    Voters of unknown region count as lost. With `spared` (node names), each region loses only one node, and not a
-    spared one.
+    Voters of unknown region count as lost. If `spared` is given, each of the regions loses only one database node
+    instead of all, and never a node that `spared` names.
     """
     hit = [
         replica.region
@@ -188,7 +188,10 @@ def _survival(
 
 
 def is_declared(plan: Plan, unit: Placement, only: str = "") -> bool:
-    """Return whether `database.single_region` exempts all data of these ranges, or all of the database `only`."""
+    """Return whether `database.single_region` exempts all data in a group of ranges from surviving a region's loss.
+
+    If `only` names a database, the data of other databases is ignored.
+    """
     declared = set(database_of(plan).single_region)
     owners = [(name, f"{name}.{table}") for name, table in map(split_owner, unit.owners) if only in ("", name)]
     return not is_shared(unit) and all(map(declared.intersection, owners))
@@ -298,7 +301,8 @@ def _undecided_ranges(plan: Plan, database: Database) -> Iterator[Finding]:
 def with_survival_advice(plan: Plan, database: Database, violations: Sequence[Finding]) -> list[Finding]:
     """Return the findings with advice on how the databases can survive a region's loss: SQL, or what to check first.
 
-    They are unchanged if no database fails by its own goal or ranges. `database` is the result of `by_actual_region`.
+    The findings get no advice if no database fails because of its own survival goal or its own ranges. `database` is
+    the result of `by_actual_region`.
     """
     advice = _survival_advice(plan, database) if violations else None
     return [replace(finding, advice=advice) for finding in violations]

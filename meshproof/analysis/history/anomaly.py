@@ -9,7 +9,7 @@ from meshproof.model.formatting import format_list
 
 
 class AnomalyKind(str, Enum):
-    """Anomaly types. Each holds whether or not indeterminate operations took effect."""
+    """The kinds of consistency violation. Each is certain, whether or not writes with an unknown result took effect."""
 
     LOST_WRITE = "lost write"
     """An acknowledged write is missing from a final read."""

@@ -14,7 +14,10 @@ from meshproof.model.formatting import pluralize
 
 
 def check_ledger(key: str, operations: Sequence[Operation], finals: Sequence[Operation]) -> list[Anomaly]:
-    """Return the anomalies in the APPEND and READ_LEDGER operations and the final reads of one ledger."""
+    """Return the consistency anomalies of one ledger: a set to which clients only append unique elements.
+
+    `operations` are its APPEND and READ_LEDGER operations, and `finals` are its reads after the workload has stopped.
+    """
     return list(_LedgerChecker(key, operations, finals).anomalies())
 
 
@@ -183,7 +186,7 @@ class _LedgerChecker:
             )
 
     def _has_vanished(self, difference: Iterable[int]) -> bool:
-        """Return whether an element is in one final read but not in a later one."""
+        """Return whether an element of `difference` is in one of the reads after recovery, but not in a later one."""
         return any(
             earlier.completed < later.invoked and element in set(earlier.output) - set(later.output)
             for element in difference

@@ -154,9 +154,10 @@ def _is_relevant(operation: Operation) -> bool:
 
 
 def _shrink(operations: Sequence[Operation], invalid: Operation) -> list[Operation]:
-    """Return a small set of operations that is not linearizable, whatever the results of the others.
+    """Reduce a history that is not linearizable at the operation `invalid` to a small counterexample.
 
-    Bisect for the latest window that fails from every initial value, then drop operations while it still fails.
+    The counterexample holds whatever the results of the omitted operations. Bisect for the latest time window that is
+    not linearizable from any initial value, then drop operations as long as that stays so.
     """
     truncated = [_relax(operation, operation.completed <= invalid.completed) for operation in operations]
     history = [operation for operation in truncated if operation and operation.invoked <= invalid.completed]
@@ -181,7 +182,11 @@ def _shrink(operations: Sequence[Operation], invalid: Operation) -> list[Operati
 
 
 def _since(start: float, operations: Sequence[Operation]) -> list[Operation]:
-    """Return the operations that can take effect after `start`. Those pending then are optional: they may be done."""
+    """Return the operations that can take effect after the time `start`.
+
+    Those in progress at `start` may have taken effect already, so such writes become indeterminate and reads are
+    dropped.
+    """
     later = [
         _relax(operation, operation.invoked > start)
         for operation in operations
@@ -206,7 +211,7 @@ _UNSET: tuple[RegisterValue, ...] = (None,)
 
 
 def _initial_values(operations: Sequence[Operation]) -> tuple[RegisterValue, ...]:
-    """Return the initial register values to try: each one that the operations observe, and one for all others."""
+    """Return the initial register values to try: each value that an operation observes, and one that none observes."""
     values = {value for operation in operations for value in observed_value(operation)}
     unobserved = max((value for value in values if value is not None), default=0) + 1
     return (*values, unobserved)

@@ -206,7 +206,10 @@ def expand_variables(text: str, variables: Mapping[str, str], *, shell: bool) ->
 
 
 def join_variables(command: Sequence[str], environment: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Return (name, value) of the environment variables that `--join` and `--cluster-name` use, unless reassigned."""
+    """Return (name, value) of the environment variables that `--join` and `--cluster-name` use.
+
+    Variables that the container's shell script sets itself are left out.
+    """
     used = join_references(command, {})
     return tuple((name, value) for name, value in environment.items() if name in used)
 

@@ -27,7 +27,10 @@ def is_bird_ready(status: Mapping[str, Any], daemon: str) -> bool:
 
 
 def read_sessions(region: str, node: str, status: Mapping[str, Any]) -> list[BgpSession]:
-    """Return the IPv4 sessions. Calico omits one that is disabled and has no last error. Raises ValueError."""
+    """Return the IPv4 BGP sessions in the `status` of a CalicoNodeStatus. Raises ValueError.
+
+    Calico omits a session that is disabled and has no last error.
+    """
     clock = _read_clock(status)
     sessions = []
     for peer in status.get("bgp", {}).get("peersV4") or ():

@@ -190,7 +190,10 @@ class RuleMatcher:
         return None
 
     def first_unresolved(self, rules: Iterable[AdditiveRule], flow: Flow, direction: Direction) -> AdditiveRule | None:
-        """Return the first rule that may match the flow by a run-time peer, such as toFQDNs; None for a pod peer."""
+        """Return the first rule that may match the flow through peers that are known only at run time, as toFQDNs.
+
+        Return None if there is no such rule, or if the flow's peer is a pod.
+        """
         peer = flow.source if direction is Direction.INGRESS else flow.target
         if peer.kind is EndpointKind.POD:
             return None

@@ -111,8 +111,8 @@ _LAYER_7 = ("serverNames", "listener", "terminatingTLS", "originatingTLS")
 class CiliumEngine:
     """Decides whether the network policies allow a flow, as Cilium enforces them.
 
-    ClusterNetworkPolicy has a tier before all other kinds, and one after them. Host policies (`nodeSelector`) are not
-    evaluated.
+    The Admin tier of ClusterNetworkPolicy is evaluated before all other policy kinds, and its Baseline tier after them.
+    Host policies (`nodeSelector`) are not evaluated.
     """
 
     def __init__(self, snapshot: PolicySnapshot) -> None:
@@ -274,7 +274,7 @@ class _SpecParser:
 
     @staticmethod
     def _peer_fields(rule: Mapping[str, Any], prefix: str) -> dict[str, Any]:
-        """Return the fields of a rule that select peers, without their prefix."""
+        """Return the fields of a rule that select peers, with `prefix` ("from" or "to") removed from their names."""
         fields = {}
         for key, peers in rule.items():
             if not key.startswith(prefix) or key in ("toPorts", "fromRequires", "toRequires") or peers is None:
@@ -368,8 +368,8 @@ def parse_cilium_selector(document: Mapping[str, Any]) -> Selector:
 def policies_denying_health(snapshot: PolicySnapshot) -> list[str]:
     """Return the names of the clusterwide policies that keep other nodes from probing Cilium's health endpoints.
 
-    Only a default deny counts, and only if it denies both ping and HTTP from every node: the failure of a probe that
-    may be allowed is evidence. Raises ValueError if `cluster-health-port` is not a number.
+    Only a default deny counts, and only if it denies both ping and HTTP from every node. If a probe may be allowed, its
+    failure can still show a network fault. Raises ValueError if `cluster-health-port` is not a number.
     """
 
     def parse(policy: Policy) -> Iterator[ParsedSpec]:

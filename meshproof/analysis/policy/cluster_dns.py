@@ -29,7 +29,7 @@ def dns_labels(snapshot: PolicySnapshot, cluster: str, namespace: str) -> Mappin
 
 
 def dns_caches(snapshot: PolicySnapshot, cluster: str, namespace: str) -> dict[tuple[str, str], Endpoint]:
-    """Return a pod of NodeLocal DNSCache for each label that identifies it, given the namespace of the DNS Service."""
+    """Return the NodeLocal DNSCache pods in the DNS Service's `namespace`, one per identifying (label key, value)."""
     pods = (pod for pod in snapshot.endpoints if (pod.cluster, pod.namespace) == (cluster, namespace))
     return {(key, pod.labels[key]): pod for pod in pods for key in _CACHE_KEYS if pod.labels.get(key) in _CACHE_NAMES}
 

@@ -69,7 +69,10 @@ class DenialFinder:
         self._cached_chains = cache(self._build_exact_chains)
 
     def find(self, flow: Flow, directions: Iterable[Direction]) -> Denial | None:
-        """Return a flow's first certain denial in `directions`, whatever is unknown about the other one; or None."""
+        """Return the denial in the first of `directions` in which policy certainly denies a flow; or None.
+
+        Each direction is judged alone: a certain denial of egress counts even if the ingress decision is unknown.
+        """
         for direction in directions:
             if flow.subject(direction).kind is not EndpointKind.POD:
                 continue
@@ -135,7 +138,10 @@ class DenialFinder:
         return False
 
     def _admits_after_snat(self, flow: Flow) -> bool:
-        """Return whether ingress is allowed after SNAT to the source's node, the default of native CNIs across VPCs."""
+        """Return whether the target's ingress policy would allow a flow after SNAT to the source node's address.
+
+        Native CNIs apply that SNAT by default to traffic between VPCs.
+        """
         source = flow.source
         if self._snapshot.options.meshed or source.kind is not EndpointKind.POD:
             return False

@@ -12,7 +12,10 @@ from meshproof.analysis.policy.model import PolicySnapshot
 
 
 def for_queries(snapshot: PolicySnapshot, names: Collection[str]) -> PolicySnapshot:
-    """Return the snapshot as it applies to DNS queries for `names`: without the egress ports that refuse them all."""
+    """Return a copy of the snapshot for evaluating DNS queries for `names`.
+
+    The copy lacks the egress port entries whose Cilium DNS rules refuse all of these names.
+    """
     policies = (
         replace(policy, specs=tuple(_narrow_spec(spec, names) for spec in policy.specs)) for policy in snapshot.policies
     )
@@ -40,7 +43,7 @@ def _allows_any(ports: Mapping[str, Any], names: Collection[str]) -> bool:
 
 
 def _matches(pattern: str, name: str) -> bool:
-    """Return whether a DNS name matches a pattern. `*` stays within a label, unless it is alone; `**` does not."""
+    """Return whether a DNS name matches a pattern. `*` matches within one label; `**` and a lone `*` match dots too."""
     pattern = pattern.strip().lower().removesuffix(".")
     expression = re.escape(pattern).replace(r"\*\*", ".*").replace(r"\*", "[^.]*")
     return pattern == "*" or re.fullmatch(expression, name) is not None

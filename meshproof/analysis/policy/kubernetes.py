@@ -164,8 +164,9 @@ def _find_ties(specs: Sequence[ParsedSpec]) -> Iterator[tuple[ParsedSpec, Parsed
 def parse_cluster_policy(policy: Policy, cluster: str, *, cilium: EngineOptions | None = None) -> ParsedSpec:
     """Parse a ClusterNetworkPolicy or (Baseline)AdminNetworkPolicy. Raises KeyError or ValueError if it is invalid.
 
-    With the options of a cluster that runs Cilium, peers can be in other clusters (pkg/k8s/cluster_network_policy.go
-    of Cilium 1.20): `namespaces` always, and `pods` if it names a cluster or the local one is not the default.
+    If `cilium` has the options of a Cilium cluster, peers can be in other clusters (pkg/k8s/cluster_network_policy.go
+    of Cilium 1.20). A `namespaces` peer always can. A `pods` peer can if its selector tests the cluster label, or if
+    `policy-default-local-cluster` is off.
     """
     spec, local = to_cluster_spec(policy), (equals(CLUSTER, cluster),)
 

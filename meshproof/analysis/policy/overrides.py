@@ -30,16 +30,19 @@ def overridden_rules(view: ClusterView, pod: Endpoint, path: str) -> Iterator[tu
 
 
 def _not_before(own: CalicoPolicy, ordered: list[CalicoPolicy]) -> list[CalicoPolicy]:
-    """Return the policies that Calico may evaluate after `own`: the later ones, and all of its tier and order.
+    """Return the policies that Calico may evaluate after `own`: later ones, and all with the same tier and order.
 
-    Calico's releases break ties differently.
+    Those with the same tier and order are included because Calico's releases break such ties differently.
     """
     ranks = [(policy.tier, policy.order) for policy in ordered]
     return ordered[ranks.index((own.tier, own.order)) :]
 
 
 def _may_overlap(deny: CalicoRule, allow: CalicoRule) -> bool:
-    """Return whether two rules share a protocol, address and port. Selectors are ignored: their matches change."""
+    """Return whether two rules share a protocol, address and port.
+
+    Selectors are ignored, because the pods that they match can change.
+    """
     addresses = deny.peer.nets & allow.peer.nets or deny.peer.nets_v6 & allow.peer.nets_v6
     named_ports = deny.destination.ports and deny.destination.ports.names
     ports = named_ports or deny.destination.port_numbers & allow.destination.port_numbers

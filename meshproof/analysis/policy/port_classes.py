@@ -35,7 +35,10 @@ def partition_ports(snapshot: PolicySnapshot, extra_ports: Iterable[int] = ()) -
 
 
 def _referenced_ports(value: Any, key: str) -> Iterator[PortInterval]:
-    """Yield (first, last) for every port and port range in a policy spec. False positives only add boundaries."""
+    """Yield (first, last) for every port and port range in a policy spec.
+
+    A number that is mistaken for a port is harmless: it only splits the ranges of `partition_ports` further.
+    """
     if isinstance(value, Mapping):
         if "port" in value and value.get("endPort") is not None:
             yield from _parse_range(f"{value['port']}:{value['endPort']}")

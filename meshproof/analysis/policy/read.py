@@ -299,7 +299,10 @@ def _network_set(resource: ApiObject) -> NetworkSet:
 
 
 def _services(policies: Policies) -> Iterator[Service]:
-    """Yield, with backends, all Services of the clusters where a rule refers to one, and those `dns_labels` needs."""
+    """Yield the Services that policy evaluation needs, with their backends.
+
+    These are all Services of a cluster in which a rule refers to a Service, and the DNS Services for `dns_labels`.
+    """
     regions = {policy.region for policy in policies.objects if any(key in policy.document for key in SERVICE_KEYS)}
     pods = grouped(((pod.region, pod.namespace), pod) for pod in policies.endpoints)
     for service in policies.services:

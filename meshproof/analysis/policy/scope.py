@@ -167,7 +167,7 @@ def _policy_key(item: PolicyObject) -> Hashable:
 
 
 def _is_meant_for_subjects(policy: Policy, fleet: Fleet) -> bool:
-    """Return whether a policy seems meant for test pods, nodes or a role, even if a mistake makes it select none."""
+    """Return whether a policy seems meant for test pods, nodes or a role's pods, even if it selects none by mistake."""
     intent = intent_of(fleet.plan)
     text = json.dumps([spec.get(field) for spec in policy.specs for field in _SUBJECT_FIELDS])
     words = set(_WORD.findall(text))
@@ -291,9 +291,10 @@ def _scopes(read: Policies, kept: Policies, namespaces: set[tuple[str, str]]) ->
 
 
 def _widened_gaps(policies: Policies, scopes: Iterable[PolicyScope]) -> Iterator[Gap]:
-    """Yield the facts' gaps. Where policies were omitted, a gap in pods or labels is also one in the policy objects.
+    """Yield the gaps of `policies`, extending those about pods, labels or Services to the policy objects.
 
-    An omitted policy may select a pod that was not read.
+    A gap is extended only in a region where other teams' policies were omitted, because an omitted policy may select
+    a pod that could not be read.
     """
     regions = {scope.region for scope in scopes if scope.omitted_objects}
     unread = set(policies.gaps_in("endpoints", "namespaces", "accounts", "services")) - set(policies.gaps_in("objects"))

@@ -43,9 +43,10 @@ def rewrites(sample: ThroughputSample) -> list[Rewrite]:
 
 
 def window_limit(sample: ThroughputSample) -> float:
-    """Return the highest rate (bytes/s) of a transfer whose window scale the path changed; infinite if it did not.
+    """Return the highest rate (bytes/s) that a transfer can reach if the path changed its TCP window scale option.
 
-    That is one window for each round trip (RFC 7323, 1.1), which a short transfer cannot tell from slow start.
+    The limit is one window per round trip (RFC 7323, 1.1), or infinite if the option is unchanged. It is calculated
+    because in a short transfer it cannot be told from slow start.
     """
     if not (sample.sender and sample.receiver and sample.rtt and Rewrite.WINDOW_SCALE in rewrites(sample)):
         return inf

@@ -31,10 +31,12 @@ _CONFIDENCE = 0.95
 
 @dataclass(frozen=True)
 class Place:
-    """A node ("NODE"), direction ("A -> B") or link ("A <-> B") that explains failed probes. An end can be a region.
+    """A node ("NODE"), direction ("A -> B") or link ("A <-> B") that explains failed probes.
+
+    A and B are nodes or regions. `localize` returns places in order, and counts each node pair for the first only.
 
     Attributes:
-        pairs: the failing node pairs that it explains, and no earlier place does.
+        pairs: the failing node pairs that this place explains, and no earlier place does.
         failures: the failed probes of all its node pairs that no earlier place explains, out of `trials`.
     """
 
@@ -108,9 +110,9 @@ def localize_connections(cells: Cells, limit: float = 0.0) -> list[Place]:
 
 
 def _places(pair: NodePair, *, directed: bool) -> Iterator[str]:
-    """Yield the names of the nodes, links and directions on a node pair's path, two per rank, most specific first.
+    """Yield the names of the nodes, links and directions that could explain a node pair's failures.
 
-    A position that does not apply to the pair is "".
+    The most specific come first, with two names for each level of detail. A name that does not apply to the pair is "".
     """
     source, target = qualify_name(pair.source), qualify_name(pair.target)
     here, there = map(RegionRef, pair.regions)

@@ -233,7 +233,7 @@ class MatrixView:
         ]
 
     def coverage_gaps(self, tally: Tally, plan: Plan) -> list[Finding]:
-        """Return gaps for the cross-cluster pod pairs, or in a sample the node pairs, that were not probed."""
+        """Return gaps for the cross-cluster pod pairs that were not probed; in a sampled matrix, the node pairs."""
         if self._matrix.sampling:
             return self.sampling_gaps(tally, plan)
         planned = {region.name for region in plan.regions}

@@ -29,8 +29,9 @@ RTT_SPREAD_RATIO = 0.25
 def plan_pairs(nodes: Iterable[NodeKey], peers: int = MAX_PEERS) -> list[NodePair]:
     """Pair every node, in both directions, with at least `peers` nodes of each other region, or all of them.
 
-    A node has up to about `MAX_FAN_IN` peers per region, so those of a much larger one get fewer, or none. If so,
-    or with more than one peer, a region's nodes also form a ring, which separates a node from its region's uplink.
+    A node has up to about `MAX_FAN_IN` peers per region, so the nodes of a much larger region get fewer peers, or none.
+    In that case, or if `peers` > 1, the nodes within each region are also paired in a ring. Those pairs tell a faulty
+    node from a faulty uplink of its region.
     """
     regions = grouped((node[0], node) for node in sorted(nodes))
     links = [link for first, second in combinations(regions.values(), 2) for link in _links(first, second, peers)]
@@ -49,7 +50,7 @@ def _links(first: Sequence[NodeKey], second: Sequence[NodeKey], peers: int) -> I
 
 
 def affordable_pairs(nodes: Iterable[NodeKey], limit: float) -> list[NodePair]:
-    """Return the node pairs to probe, with as many peers per node as fit in `limit` pairs; none if one is too many."""
+    """Return at most `limit` node pairs to probe, with as many peers per node as fit; [] if not even one peer fits."""
     nodes = list(nodes)
     plans = (plan_pairs(nodes, peers) for peers in range(MAX_PEERS, 0, -1))
     return next((pairs for pairs in plans if len(pairs) <= limit), [])
@@ -111,7 +112,10 @@ def delayed_pairs(budgets: Budgets, samples: Sequence[RttSample]) -> list[NodePa
 
 
 def exchange_rtt_limits(budgets: Budgets, exchanges: Iterable[PayloadExchange]) -> dict[PayloadExchange, float]:
-    """Return the RTT limit (microseconds) of each timed exchange between two nodes, from others of its region pair."""
+    """Return the RTT limit (microseconds) of each timed payload exchange between two different nodes.
+
+    `rtt_limits` derives the limit from all such exchanges between the same two regions.
+    """
     remote = (exchange for exchange in exchanges if exchange.pair.source != exchange.pair.target)
     timed = [exchange for exchange in remote if exchange.attempts[0].sent]
     limits = rtt_limits(budgets, (RttSample(exchange.pair, (exchange.rtt_us,)) for exchange in timed))

@@ -30,7 +30,10 @@ _STALE_RECORDS = ("NET-DNS-006", "NET-DNS-007", "NET-DNS-009", "NET-DNS-011")
 
 
 def stale_followers(plan: Plan, results: Sequence[ServicePropagation]) -> list[Finding]:
-    """Return a finding for each node or DNS pod that did not learn a new Service, or one for their common cause."""
+    """Return a finding for each node or DNS pod that did not learn of a new Service in time.
+
+    If all those of a region failed, or no EndpointSlice was written, the region gets a single finding instead.
+    """
     expected = f"to learn a new Service within {plan.budgets.convergence.total_seconds():g} s"
     findings = []
     for region, regional in grouped((result.region, result) for result in results).items():
@@ -56,7 +59,7 @@ def stale_followers(plan: Plan, results: Sequence[ServicePropagation]) -> list[F
 
 
 def undecided_followers(results: Sequence[ServicePropagation]) -> list[Finding]:
-    """Return a gap for each node or DNS pod that did not learn a new Service, but failed its control too."""
+    """Return a gap for each node or DNS pod that did not learn of a new Service, but failed its positive control."""
     return [
         Finding(_subject(result), "a positive control for a new Service", result.control_failure)
         for result in results

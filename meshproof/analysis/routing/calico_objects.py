@@ -74,7 +74,7 @@ def reflector_cluster_id(plan: Plan, region: RegionPlan) -> str:
 def create_calico_object(
     cluster: MeshIdentity | AddressPool, kind: str, name: str, spec: Spec, taken: Collection[str] = ()
 ) -> Kubectl:
-    """Return the command that creates an object in the API of `cluster`. A name among `taken` gets a number."""
+    """Return the command that creates a Calico object in `cluster`. If `name` is taken, a number is appended to it."""
     names = (name if number == 1 else f"{name}-{number}" for number in count(1))
     metadata = {"name": next(name for name in names if name not in taken)}
     return create_object(
@@ -140,7 +140,7 @@ def _inbound_peerings(region: RegionPlan, configuration: MeshConfiguration) -> l
 
 
 def _dependent_peers(plan: Plan, identity: MeshIdentity, configuration: MeshConfiguration) -> list[str]:
-    """Name the BGPPeers whose sessions may need a cluster's present ASN, and what could not be examined."""
+    """Name the BGPPeers whose sessions may need a cluster's present ASN, and the peers that could not be examined."""
     region = plan.region(identity.region)
     expecting = [
         peering for peering in _inbound_peerings(region, configuration) if peering.as_number == identity.as_number
@@ -202,7 +202,7 @@ def service_cidr_advice(plan: Plan, identity: MeshIdentity, inventory: Inventory
 
 
 def _has_planned_services(region: RegionPlan, inventory: Inventory) -> bool:
-    """Return whether a cluster's Services confirm the service CIDR of the environment file."""
+    """Return whether a cluster has ClusterIPs, and all are within the service CIDR of the environment file."""
     services = (service for service in inventory.services if service.region == region.name)
     addresses = [service.cluster_ip for service in services if service.cluster_ip]
     return bool(addresses) and all(address in region.service_cidr for address in addresses)

@@ -126,8 +126,8 @@ def build_timeline(history: ConvergenceHistory) -> tuple[TimelineEntry, ...]:
 def check_convergence(expected: str, history: ConvergenceHistory) -> Verdict:
     """Verify that all observers converged on each change within its budget, and that all invariants held.
 
-    The convergence time is an upper bound: it ends with the response to the first of the final run of matching samples.
-    If sampling ended within the budget and before convergence, the result is inconclusive.
+    An observer has converged at the response to the first sample from which on all its samples show the change, so the
+    time is an upper bound. If sampling ended within the budget and before convergence, the result is inconclusive.
     """
     series = _by_observer(history)
     violations: list[Finding] = []
@@ -176,7 +176,10 @@ def check_convergence(expected: str, history: ConvergenceHistory) -> Verdict:
 
 
 def _node_of(observer: str) -> str:
-    """Return the node in an observer's name, or else the name. No waiver can match a pod name: it varies by run."""
+    """Return the node that an observer's name contains; the whole name if it contains none.
+
+    Findings name the node and not the pod, because a pod's name varies by run, so that no waiver could match it.
+    """
     return next((NodeRef(place.region, place.node) for place in locate(observer).places if place.node), observer)
 
 

@@ -159,10 +159,10 @@ def prefix_table[Route: (FibRoute, RibRoute)](routes: Iterable[Route]) -> Prefix
 
 
 def effective_mode(plan: Plan, pool: AddressPool) -> str:
-    """Return an IPPool's effective encapsulation mode: "cross-subnet" is "always" if its owners are in other subnets.
+    """Return an IPPool's encapsulation mode, with "always" for a "cross-subnet" pool that always tunnels in effect.
 
     CrossSubnet omits the tunnel only if the next hop is in the sender's subnet. It therefore acts as Always if the
-    addresses belong to regions that have no node subnet in common with the pool's.
+    pool's addresses belong to regions that have no node subnet in common with the cluster that has the pool.
     """
     owners = [region for region in plan.regions if overlaps((*region.pod_cidrs, region.service_cidr), pool.cidr)]
     local = plan.region(pool.region).node_cidrs

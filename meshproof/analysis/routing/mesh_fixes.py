@@ -42,11 +42,11 @@ class MeshFixes:
     inventory: Inventory
 
     def use_ca_of(self, source: str, region: str) -> Fix:
-        """Return the fix for a cluster whose certificates are from another CA than those of `source`.
+        """Return the fix that gives `region` the Cilium CA of the cluster `source`: a Helm upgrade, then restarts.
 
         The upgrade reissues the certificates, unless a CronJob is to do that, as after `cilium clustermesh enable`.
-        etcd loads a new certificate by itself, but keeps its trusted CA until it restarts. So does an agent that
-        reconnects before the kubelet has updated its Secret.
+        etcd is restarted because it loads a new certificate by itself, but keeps its trusted CA. The agents are
+        restarted because one that reconnects before the kubelet has updated its Secret keeps the old CA too.
         """
         namespace = self._namespace(region)
         read_ca = Kubectl(
@@ -93,9 +93,9 @@ class MeshFixes:
         )
 
     def connect(self, region: str, remote: str) -> Advice:
-        """Return the advice for a cluster that has no address of another one's kvstore.
+        """Return the advice for a cluster, `region`, that has no address for the kvstore of the cluster `remote`.
 
-        Helm's `--set` would replace the list of the other clusters, so the command is that of Cilium's CLI.
+        The fix uses Cilium's CLI, because Helm's `--set` would replace the whole list of remote clusters.
         """
         name, service = mesh_name(self.plan.region(remote)), self.service(remote)
         addresses = [str(node.internal_ip) for node in self._ready_nodes(remote)[:MAX_ENDPOINTS]]

@@ -25,7 +25,7 @@ class Explanation:
     """The likely reason why a Cilium cluster receives no Cluster Mesh updates from another, with advice.
 
     Attributes:
-        advice: None if the facts do not narrow the requirement's next check.
+        advice: None if the facts suggest nothing more specific than the requirement's general advice.
         step: the step of the set-up that is likely to be missing or wrong.
         needs_control: the cause holds only if something else shows that the global Service test works in this mesh.
     """
@@ -98,7 +98,7 @@ class MeshUpdates:
         return Explanation(cause, self._fixes.use_ca_of(source, region), SetupStep.MESH_CA)
 
     def _failed_probes(self, local: str, remote: str) -> list[DatastoreProbe]:
-        """Return the failed TCP probes of a remote kvstore; none if one of them may have succeeded."""
+        """Return the TCP probes from `local` to the kvstore of `remote` if all are known to have failed; else []."""
         name = mesh_name(self.fleet.plan.region(remote))
         probes = [probe for probe in self.federation.connects if (probe.region, probe.remote) == (local, name)]
         return probes if all(probe.outcome in OUTCOME_TEXT for probe in probes) else []

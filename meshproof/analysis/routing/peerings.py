@@ -41,8 +41,9 @@ class Peerings:
     def speakers(self, region: RegionPlan) -> Sequence[Node]:
         """Return the nodes that should peer with other clusters.
 
-        These are the route reflectors. Without any, they are the nodes that some object treats as one, or else two
-        others. A new reflector interrupts its pods' traffic, so nodes without a database pod come first.
+        These are the route reflectors. Without any, they are the nodes that the plan, a BGPPeer's `peerIP` or a cluster
+        id marks as reflectors, or else two other nodes. Nodes without a database pod are preferred for that, because
+        becoming a reflector interrupts the traffic of a node's pods.
         """
         reflectors = list_border_nodes(self.plan, self.inventory, region.name)
         if reflectors and self.plan.bgp is not BgpTopology.FULL_MESH:
@@ -64,9 +65,10 @@ class Peerings:
         return database is not None and database.namespace(node.region) in namespaces
 
     def set_up_reflectors(self, region: RegionPlan) -> Advice | None:
-        """Return a fix that makes a region's `speakers` route reflectors, or what to check first; None if none is due.
+        """Return a fix that turns a region's `speakers` into route reflectors, or what to check first.
 
-        The cluster id comes last, because a node leaves the node-to-node mesh as soon as it has one.
+        The result is None if no change is needed, or the region's BGP configuration was not read. The fix sets the
+        reflector cluster id last, because a node leaves the node-to-node mesh as soon as it has one.
         """
         speakers = self.speakers(region)
         key, value = reflector_label(region)
@@ -110,7 +112,7 @@ class Peerings:
     def peer_with(self, region: RegionPlan, remote: RegionPlan) -> Advice | None:
         """Return a fix that adds a region's missing BGPPeers for `remote`, a check to make first, or None.
 
-        Stale BGPPeers are reused.
+        A BGPPeer for an address that no node has any more is given a new `peerIP`, instead of creating another.
         """
         if self.has_other_reflectors(region) or self.has_other_reflectors(remote):
             return _COMPARE_REFLECTORS
@@ -139,7 +141,7 @@ class Peerings:
         return Fix(kind, " ".join(changes), tuple(commands)) if changes else None
 
     def _will_have_planned_as(self, region: RegionPlan) -> bool:
-        """Return whether a region has its planned ASN, or gets it from an earlier fix."""
+        """Return whether a region has its planned ASN, or `as_number_advice` offers a fix that sets it."""
         identity = self.configuration.identity(region.name)
         if identity is None:
             return False
@@ -148,7 +150,10 @@ class Peerings:
         return isinstance(as_number_advice(self.plan, identity, self.configuration, self.inventory), Fix)
 
     def patch_command(self, peering: BgpPeering, spec: Spec) -> tuple[Kubectl, ...]:
-        """Return the command that sets some fields of a BGPPeer; none if that cannot be made safe."""
+        """Return the command that sets the fields `spec` of a BGPPeer, provided that the object has not changed.
+
+        There is no command if its resourceVersion is unknown, or its cluster's BGP configuration was not read.
+        """
         identity = self.configuration.identity(peering.region)
         return (
             patch_calico_object(identity, "BGPPeer", peering.name, spec, peering.resource_version) if identity else ()

@@ -56,7 +56,10 @@ def pool_without_snat(addressing: Addressing, pod: ProbeEndpoint) -> Setting | N
 
 
 def pool_without_tunnel(addressing: Addressing, region: str, prefix: IPv4Network) -> Setting | None:
-    """Return the mode of a region's IPPool for a remote prefix as a setting, if it is Never but the owner tunnels."""
+    """Return the `ipipMode` or `vxlanMode` of a region's IPPool for a remote prefix, if it wrongly is Never.
+
+    It is wrong if the cluster that allocates the prefix to pods uses a tunnel. Otherwise the result is None.
+    """
     pools = [pool for pool in addressing.pools if prefix.subnet_of(pool.cidr)]
     owner = next((pool for pool in pools if pool.allocates_to_pods and pool.encapsulation != "none"), None)
     for pool in pools:
@@ -83,7 +86,7 @@ def unadvertised_services(region: RegionPlan) -> Setting:
 
 
 def not_learned_cause(nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], reached: set[str]) -> str:
-    """Return the likely reason why nodes lack routes. `reached` are the regions that have learned them."""
+    """Return the likely reason why nodes lack routes to `blocks`. `reached` are the regions that have the routes."""
     regions, owners = {region for region, _ in nodes}, {block.owners for block in blocks}
     if len(nodes) == 1:
         return "only this node is affected: a route filter on it rejects the route, or its agent missed the update"

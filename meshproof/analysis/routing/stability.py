@@ -57,5 +57,8 @@ class SessionWatch:
 
 
 def _changed_at(session: BgpSession) -> float:
-    """Return the seconds from the daemon's start to the session's last change, which no delay or clock step alters."""
+    """Return the seconds from the BGP daemon's start to the session's last state change.
+
+    Unlike a timestamp or an age, this value does not depend on when it was read, or on steps of the clock.
+    """
     return (session.daemon_age or 0) - (session.age or 0)

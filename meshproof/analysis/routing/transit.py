@@ -14,7 +14,11 @@ RegionPair = tuple[str, str]
 
 
 def refuted_questions(plan: Plan, pair: RegionPair, disconnected: Collection[RegionPair]) -> tuple[str, ...]:
-    """Return the questions answered "no" if a region pair is in `disconnected`: "routes", and maybe "survival"."""
+    """Return which of the report's six questions must be answered "no" because a region pair is in `disconnected`.
+
+    That is "routes", and also "survival" if losing a third region would leave no path between the two. For a pair
+    that is not in `disconnected`, the result is empty.
+    """
     if pair not in disconnected:
         return ()
     regions = {region.name for region in plan.regions}

@@ -99,7 +99,8 @@ def _describe_latency(seconds: float, usual: float) -> str:
 def _with_end_times(operations: Sequence[Operation], window: Window, limit: float) -> Iterator[tuple[Operation, float]]:
     """Yield each SQL operation with the time until which its result is taken to hold, usually the next one's start.
 
-    A poll that succeeds counts for its own duration, and only if the previous one failed or exceeded `limit` (s).
+    If operations are far apart (`window.polled`), a success holds until its own completion if the previous operation
+    failed or took longer than `limit` (s), and otherwise for no time at all.
     """
     was_degraded = False
     for op, next_start in zip(operations, [*(op.invoked for op in operations[1:]), window.until], strict=True):

@@ -33,7 +33,10 @@ def describe_harm(plan: Plan, outage: Outage, earlier: Sequence[Outage]) -> str:
 
 
 def only_appends(outage: Outage) -> Outage:
-    """Return the outage with only its ledger appends, which later outages read again. That keeps a series cheap."""
+    """Return the outage with only the SQL appends among its operations, which later outages read back.
+
+    The other operations are dropped so that a long series of outages stays cheap to evaluate.
+    """
     appends = tuple(op for op in outage.operations if op.op_type is OperationType.APPEND)
     return replace(outage, operations=appends, finals=(), rereads=())
 

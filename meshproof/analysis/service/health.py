@@ -252,7 +252,10 @@ def _possibly_uncounted_ranges(database: Database) -> Iterator[Finding]:
 
 
 def _as_only_symptom(breaker: Finding) -> Finding:
-    """Return a tripped circuit breaker's finding as an advisory: a replica awaiting removal trips it (issue 104567)."""
+    """Return the finding about a tripped replica circuit breaker as an advisory, for when it is the only symptom.
+
+    A replica that merely awaits removal also trips its breaker (CockroachDB issue 104567).
+    """
     return replace(
         breaker,
         cause="a replica awaits removal, or cannot reach the other replicas of its range",
@@ -294,8 +297,8 @@ def _check_leaders(counts: Sequence[ReplicationCount]) -> Findings:
 def count_leaderless(nodes: Sequence[RangeSample | ReplicationCount]) -> int | None:
     """Return the number of ranges without a leader, from the gauges of all live nodes; None if a gauge is missing.
 
-    An idle range with an epoch-based lease is quiescent, and may elect a leader only when it gets a request. The gauge
-    counts replicas, so the same share of the ranges is taken to be idle.
+    Idle (quiescent) ranges are not counted: with an epoch-based lease, they may elect a leader only on a request.
+    The gauge of quiescence counts replicas, so the share of idle ranges is assumed to equal that of idle replicas.
     """
 
     def total(gauge: str) -> int | None:

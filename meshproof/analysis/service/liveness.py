@@ -73,7 +73,10 @@ class Sign(NamedTuple):
 
 
 def assess_members(plan: Plan, database: Database | None, listing: PodListing) -> tuple[Member, ...]:
-    """Return the liveness of each database node and each planned pod it lacks; without `database`, of the pods."""
+    """Return a `Member`, with its liveness, for each database node and each planned pod that matches no node.
+
+    If `database` is None, the members are the planned pods.
+    """
     sources = _Sources(plan, database, listing)
     if database is None:
         listed = [(pod.region, pod.name) for pod in listing.pods]
@@ -127,7 +130,7 @@ class _Sources:
         return Member(name, region, node, liveness, worst.reason, worst.detail)
 
     def possibly_in(self, member: Member, pod: PlannedMember) -> Member:
-        """Give a member whose pod is unknown the state of a pod that may be its own, if that state is worse."""
+        """Return a member whose pod is unknown, with the liveness of the candidate `pod` if that is worse."""
         signs = (*self._of_pod(pod), *self._of_replies(pod)) if member.region in ("", pod.region) else ()
         for sign in signs:
             if sign.liveness > member.liveness:
@@ -182,7 +185,10 @@ class _Sources:
 
 
 def pod_sign(pod: DatabasePod) -> Sign | None:
-    """Return the best liveness that a database member in this pod can have, and why; None if it is Ready and stays."""
+    """Return the best liveness that a database member in this pod can have, with the reason.
+
+    The result is None if the pod is Ready, is not terminating, and is on a healthy node.
+    """
     if pod.node_state is State.NODE_NOT_READY:
         return Sign(Liveness.UNKNOWN, "on a node that is not Ready")
     if pod.phase != "Running" or not pod.started:  # the Ready condition lags behind a crash

@@ -52,7 +52,7 @@ def check_all_regions(plan: Plan, outage: Outage) -> Findings:
 def _not_returned(plan: Plan, outage: Outage) -> list[Finding]:
     """Report the database nodes and pods that were still missing when the rejoin budget ran out after healing.
 
-    An outage ends before that budget only if all of them are back.
+    If the outage's record ends before the budget ran out, all of them were back, and there is no finding.
     """
     healed, ended = outage.times(Milestone.HEALED, Milestone.ENDED)
     if ended - healed < plan.budgets.rejoin.total_seconds():

@@ -60,7 +60,10 @@ class _Working:
 
 
 class QuorumCount:
-    """Computes which ranges in use have a quorum, now and after one more loss, even those exempt from survival."""
+    """Computes which ranges have a quorum, now and after the loss of one more member or region.
+
+    Ranges of dropped data are left out. Those of data that need not survive the loss of a region are included.
+    """
 
     def __init__(self, plan: Plan, database: Database, members: Sequence[Member], lost_regions: Iterable[str]) -> None:
         self._plan = plan
@@ -99,7 +102,7 @@ class QuorumCount:
 
     @cached_property
     def is_next_loss_known(self) -> bool:
-        """Whether `losses` is complete: each range that may serve without the unready members is known to do so."""
+        """Whether `losses` is complete: no range's quorum without the unready members is possible but unproven."""
         serving = (voters for voters in self._units if self._serves(self._may_stay, voters))
         return all(self._serves(self._known_to_stay, voters) for voters in serving)
 

@@ -90,7 +90,10 @@ class DatabaseState:
 
     @cached_property
     def quorum(self) -> Quorum:
-        """Whether all data has a quorum now. CockroachDB's placement and metrics must both show it; either refutes."""
+        """Whether all data has a quorum now.
+
+        For CockroachDB, both replica placement and metrics must show the quorum, and either can show that it is lost.
+        """
         if self.database is None:
             return Quorum(None)
         if has_primary(self.database):
@@ -272,7 +275,10 @@ def _describe(finding: Finding) -> str:
 
 
 def decide_writes(earlier: DatabaseCondition, state: DatabaseState) -> DatabaseCondition:
-    """Return `earlier`, or a degraded condition if only the new `state` has a fault. Degraded means: no writes."""
+    """Return the database condition that decides whether the run may write: it may not if that is degraded.
+
+    It is `earlier`, unless `earlier` is not degraded and the new `state` has a fault. Then it is degraded by the fault.
+    """
     if earlier.degraded or not state.fault:
         return earlier
     return DatabaseCondition(state.fault, degraded=True)

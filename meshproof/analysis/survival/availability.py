@@ -314,8 +314,8 @@ def refused_time(operations: Iterable[Operation], region: str, since: float, unt
 def unobserved_windows(outage: Outage, region: str) -> list[tuple[float, float]]:
     """Return (from, until) of each interval in which the runner unexpectedly received nothing from a region.
 
-    The monitor is the control of the SQL clients: both go through the region's API server and a probe pod. While it is
-    silent, a missing acknowledgement says nothing about the database.
+    The region's network monitor is the positive control for its SQL clients: both report through the API server and a
+    probe pod. While the monitor is silent, a missing acknowledgement says nothing about the database.
     """
     since = outage.at(Milestone.INJECTING)
     until = outage.at(Milestone.ENDED)

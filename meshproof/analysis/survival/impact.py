@@ -144,7 +144,10 @@ def check_user_data(plan: Plan, outages: Iterable[Outage]) -> UserDataFindings:
 
 
 def _check_accepted_loss(outage: Outage, impact: Impact, found: UserDataFindings) -> None:
-    """Add a gap to `found` for a quorum loss that the user accepted; only a remark if all that data is exempt."""
+    """Add a gap to `found` for a quorum loss that the user accepted.
+
+    If all the affected data is in `database.single_region`, and so need not survive, add only a remark.
+    """
     observed = f"accepted, and not evaluated: {describe_impact(impact)}"
     if impact.unknown or impact.databases != impact.exempt:
         found.gaps.append(Finding(outage.about(), "all data outside database.single_region to keep quorum", observed))
@@ -155,7 +158,7 @@ def _check_accepted_loss(outage: Outage, impact: Impact, found: UserDataFindings
 def _partly_exempt_canaries(database: DatabasePlan, impact: Impact) -> set[str]:
     """Return the keys of the canaries whose database loses quorum only for tables in `database.single_region`.
 
-    Which tables these canaries read is unknown.
+    Such a canary may or may not be affected, because it is unknown which tables it reads.
     """
     not_exempt = (canary for canary in database.canaries if canary.database not in database.single_region)
     return {CANARY + canary.name for canary in not_exempt if option_name(canary.database) in impact.exempt}

@@ -73,7 +73,10 @@ def conclude_outages(
     summary: str = "",
     remarks: Sequence[str] = (),
 ) -> Verdict:
-    """Build an outage check's verdict, ending with database version and client errors. `summary` is shown if met."""
+    """Build an outage check's verdict, with the database version and client errors appended to the observed text.
+
+    If the requirement is met, `summary` replaces the default observed text.
+    """
     missing = list(gaps)
     if not outages:
         missing.append(Finding("outage", "an outage that tests this requirement", "none was run"))

@@ -330,9 +330,10 @@ def may_reset_session(spec: PortProbeSpec, inventory: Inventory, configuration: 
 def blocked_port_effects(
     plan: Plan, routing: Routing, role: PortRole | None, *, sources: Collection[str], targets: Collection[str]
 ) -> tuple[str, ...] | None:
-    """Return the ids of the requirements that a port blocked between regions can break; None for no restriction.
+    """Return the ids of the requirements that a port blocked between regions can break; None if it can break any.
 
-    No pod traffic depends on the kubelet's port. Routes stay while BGP sessions do; only later changes may be lost.
+    The kubelet's port breaks none, because no pod traffic depends on it. If the BGP port is blocked but the sessions
+    are still Established, the routes stay, and only requirements that need later route changes can break.
     """
     if role is PortRole.KUBELET:
         return ()

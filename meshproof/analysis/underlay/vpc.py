@@ -31,8 +31,9 @@ OPAQUE_TARGETS = (RouteTarget.INSTANCE, RouteTarget.GATEWAY)
 
 
 def scope_to_nodes(plan: Plan, inventory: Inventory, networks: CloudNetworks) -> CloudNetworks:
-    """Return the cloud facts with only the nodes' instances, and with their groups as rule sources given as CIDRs.
+    """Return the cloud facts with only the instances that are Kubernetes nodes.
 
+    A rule whose source is a security group of all nodes also gets the cluster's CIDRs as sources.
     A region keeps all its instances if fewer than `expected_instances` can be matched to nodes.
     """
     instances: list[Instance] = []
@@ -50,7 +51,7 @@ def scope_to_nodes(plan: Plan, inventory: Inventory, networks: CloudNetworks) ->
 def _expand(group: SecurityGroup, region: RegionPlan, nodes: list[Instance]) -> SecurityGroup:
     """Return a security group with the cluster's CIDRs added to each rule whose source is a group of all nodes.
 
-    Such a rule also covers future nodes and pods.
+    Whole CIDRs are added, and not just the present addresses, because such a rule also covers future nodes and pods.
     """
     cluster = region.node_cidrs + (region.pod_cidrs if region.allocates_per_pod else ())
     rules = (
@@ -63,7 +64,10 @@ def _expand(group: SecurityGroup, region: RegionPlan, nodes: list[Instance]) -> 
 
 
 def node_subnets(region: RegionPlan, networks: CloudNetworks) -> list[IPv4Network]:
-    """Return the VPC subnets in a region's node CIDRs: those with instances, else all, else the CIDR itself."""
+    """Return, for each node CIDR of a region, the VPC subnets in it that have instances.
+
+    If no subnet has an instance, all are returned. If the CIDR contains no subnet, the CIDR itself is returned.
+    """
     addresses = [instance.address for instance in networks.instances if instance.region == region.name]
     selected = []
     for cidr in region.node_cidrs:

@@ -165,7 +165,7 @@ def _dns_attempts(plan: Plan, record: Outage) -> Iterator[tuple[tuple[str, str],
 
 
 def _times_without_pods(record: Outage, region: str, margin: float) -> list[float]:
-    """Return the sorted times at which a region's DNS had no database address and its nodes were silent too."""
+    """Return the sorted times at which a region's DNS had no database address and no database node there answered."""
     empty = [sample.at for sample in record.names if sample.region == sample.remote == region and not sample.addresses]
     if not empty:
         return []

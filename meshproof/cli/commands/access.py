@@ -216,7 +216,7 @@ def _lacks_admission_policies(handle: ClusterHandle) -> bool:
 
 
 def _refuse_old_clusters(regions: Sequence[str]) -> None:
-    """Raise ProvisionError, unless `regions` is empty, to say that they lack ValidatingAdmissionPolicy.
+    """Raise ProvisionError to say that the clusters of `regions` lack ValidatingAdmissionPolicy, if there are any.
 
     The remedy names only these regions: without --region, --no-admission-policy would also delete the policy from the
     clusters that can have one.

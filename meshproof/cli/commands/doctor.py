@@ -127,7 +127,7 @@ def doctor(
 def _validate(file: Path, *, as_json: bool) -> None:
     """Validate an environment file offline and print the diagnostics. Raises ProvisionError if it is invalid.
 
-    It covers the keys, CIDRs and waivers, but not the other files that they name.
+    The validation covers the keys, CIDRs and waivers, but not the other files that the environment file refers to.
     """
     environment = load_environment(file, kubeconfigs=False)
     if isinstance(environment.provider, ProvisionedSettings):
@@ -258,7 +258,10 @@ def _prediction(row: RequirementResult) -> tuple[str, str]:
 def predict_answers(
     results: RunResults, plan: Plan, access: Collection[Capability] | None = None, file: str = FILE
 ) -> tuple[AnswerEntry, ...]:
-    """Return the report's answers as predicted for a run without violations. Conditional checks count as untested."""
+    """Return the report's answers as predicted for a run without violations.
+
+    A requirement counts as not tested if it is tested only under a condition that just a real run can observe.
+    """
     rows = tuple(
         replace(row, verdict=Outcome.NOT_TESTED, reason="; ".join(row.remarks)) if row.remarks else row
         for row in results.rows

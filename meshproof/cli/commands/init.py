@@ -99,7 +99,10 @@ def _check_output(output: Path, force: bool) -> None:
 
 
 def _login(folder: Path, output: Path) -> dict[str, str]:
-    """Return `database.access` for a directory of `cockroach cert`. Of several users, root is taken."""
+    """Return the `database.access` settings for a certificate directory that `cockroach cert` wrote.
+
+    The user is the one whose client key is in `folder`, or root if there is not exactly one such key.
+    """
     users = [key.stem.removeprefix("client.") for key in folder.glob("client.*.key")]
     user = users[0] if len(users) == 1 else "root"
     files = {"ca_file": "ca.crt", "certificate": f"client.{user}.crt", "key": f"client.{user}.key"}

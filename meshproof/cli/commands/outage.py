@@ -240,7 +240,10 @@ def _run_to_end(command: Sequence[str]) -> tuple[int, str]:
 
 @dataclass(frozen=True)
 class Readings:
-    """The database's placement, health, load and pods before an outage. `health` is an error unless confirmed."""
+    """The database's replica placement, health, load and pods before an outage.
+
+    `health` is a `PreconditionError` unless the database was confirmed to be healthy.
+    """
 
     placement: Database
     health: Established | PreconditionError

@@ -25,9 +25,9 @@ def relate_bgp(surveys: Sequence[Survey]) -> None:
 
 
 def _complete_as_numbers(speakers: Sequence[_Speaker]) -> None:
-    """Draft another ASN for each cluster whose own is an unset duplicate, or is not what remote BGPPeers expect.
+    """Draft a new ASN for each cluster that shares the default ASN, or lacks the one that remote BGPPeers expect.
 
-    An ASN that clusters share stays if their BGPPeers agree with it.
+    An ASN that clusters share is kept if their BGPPeers agree with it.
     """
     unnumbered = []
     for survey, configuration in speakers:

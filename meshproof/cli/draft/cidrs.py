@@ -92,7 +92,7 @@ def record_blocks(survey: Survey, blocks: list[IPv4Network], source: str) -> Non
 def omit_remote_pools(surveys: Sequence[Survey]) -> None:
     """Remove from each drafted pod CIDR the IP pools that have no local pod and overlap another cluster's addresses.
 
-    A run then reports such a pool.
+    A run of the drafted file then reports such a pool, because the plan does not include it.
     """
     pods = {survey.context: pod_addresses(survey) for survey in surveys}
     for survey, other in permutations(surveys, 2):
@@ -190,7 +190,8 @@ def _share_node_subnet(survey: Survey, other: Survey) -> bool:
 def _interleaved(own: Sequence[IPv4Network], others: Sequence[IPv4Network]) -> bool:
     """Return whether another cluster's address lies between two of `own`, as when VPCs have the same CIDR.
 
-    Estimates avoid each other, so they would hide that. By default, eksctl gives all VPCs the same CIDR.
+    Estimated CIDRs are chosen not to overlap, so they would hide such a conflict. By default, eksctl gives all VPCs the
+    same CIDR.
     """
     return any(
         low[-1] < other[0] < high[0]

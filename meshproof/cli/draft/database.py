@@ -134,7 +134,11 @@ def database_section(regions: Mapping[str, Survey]) -> Entries:
 
 
 def policy_section(regions: Mapping[str, Survey], database: Entries) -> PolicyDraft:
-    """Draft the `policy` section: from the annotation of policies that meshproof installed, or else a baseline."""
+    """Draft the `policy` section of the environment file.
+
+    It comes from the annotation on network policies that meshproof installed. Without that, it is a default with the
+    roles `database` and `client`.
+    """
     survey = next(survey for survey in regions.values() if survey.members)
     clusters = [read_cluster_policies(survey) for survey in regions.values() if survey.members]
     with survey.reading(f"the annotation {POLICY_INTENT}"):
@@ -167,7 +171,10 @@ def policy_section(regions: Mapping[str, Survey], database: Entries) -> PolicyDr
 def _database_label(
     regions: Mapping[str, Survey], clusters: Sequence[ClusterPolicies], region_label: str
 ) -> tuple[str, str]:
-    """Return the label for the database's role: one by which a policy selects, or else one of the headless Service."""
+    """Return the (key, value) of the pod label that identifies the role `database` in the drafted `policy` section.
+
+    It is a label by which a network policy selects the database pods, or else one in the headless Service's selector.
+    """
     selectors = [_service_selector(survey).items() for survey in regions.values() if survey.members]
     labels = sorted(selectors[0], key=lambda label: (label[0] == region_label, label))
     # A label with the name of a Helm release may differ by region.
@@ -181,7 +188,10 @@ def _database_label(
 
 
 def _common_labels(regions: Mapping[str, Survey]) -> list[tuple[str, str]]:
-    """Return the labels that all database pods have. The operator's Services select on others than `app`."""
+    """Return the (key, value) of the labels that all database pods have.
+
+    These can include `app`, which the selectors of the CockroachDB operator's Services do not use.
+    """
     first, *others = (labels_of(pod).items() for survey in regions.values() for pod in survey.members)
     return sorted(set(first).intersection(*others))
 

@@ -179,12 +179,16 @@ def _policy_lines(policy: PolicyDraft) -> list[str]:
 
 
 def dns_label(text: str) -> str:
-    """Convert text to an RFC 1123 label. The end is kept, where an ARN has the cluster's name."""
+    """Convert text to an RFC 1123 label. Long text keeps its end, because an EKS ARN ends in the cluster's name."""
     return re.sub(r"[^a-z0-9]+", "-", text.lower())[-63:].strip("-")
 
 
 def _survey_all(clusters: Sequence[Cluster], databases: Sequence[str]) -> list[Survey]:
-    """Read all clusters, and the native ones again if any has Cluster Mesh: Cilium without a tunnel looks native."""
+    """Read all clusters, and return a survey of each.
+
+    If any has Cluster Mesh, those that seem to use native routing are read again as members of that mesh, because
+    Cilium without a tunnel looks the same as native routing.
+    """
     surveys = [survey for _, survey in map_concurrently(partial(_survey, databases=databases), clusters)]
     kinds = [survey.cni.get("kind", MISSING).value for survey in surveys]
     if Cni.CILIUM_CLUSTERMESH.value not in kinds:
@@ -260,9 +264,10 @@ def _count_remotes(surveys: Sequence[Survey]) -> None:
 
 
 def _name_regions(surveys: Sequence[Survey]) -> dict[str, Survey]:
-    """Return the surveys by region name, from the first distinct source: --locality, node label, context, number.
+    """Name the regions, and return the surveys by region name.
 
-    Localities come first because DB-FORM-003 compares them with the region names.
+    The names come from the first source that gives each cluster a different one: the database's --locality, a node
+    label, the context, a number. Localities come first because DB-FORM-003 compares them with the region names.
     """
     sources = (
         [observed(locality_region(survey), "the database's --locality") for survey in surveys],

@@ -40,7 +40,10 @@ class PolicyDraft:
 
 
 def fit_flows(draft: PolicyDraft, fleet: Fleet, policies: Policies) -> PolicyDraft:
-    """Return the `policy` section, fitted to what the policies allow. `fleet` is from a file that has `draft`."""
+    """Return the drafted `policy` section, adjusted to what the clusters' network policies allow.
+
+    `fleet` must have been built from an environment file whose `policy` section is `draft`.
+    """
     if unread := [gap for gap in policies.gaps if gap.parts != ("remotes",)]:
         reason = redact(f"cannot read the {unread[0].subject}: {unread[0].error}")
         return replace(draft, notes=[f"policy.allow may have flows that your policies deny: {reason}"])

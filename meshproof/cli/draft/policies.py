@@ -111,9 +111,9 @@ def _list_policies(survey: Survey, namespace: str) -> Iterator[KubeObject]:
 
 
 def _list_kind(survey: Survey, version: str, plural: str, namespace: str) -> list[KubeObject]:
-    """List the objects of a kind in a namespace, or "" for a cluster-wide kind.
+    """List the objects of a kind in `namespace`, which is "" for a cluster-scoped kind.
 
-    The list of all namespaces is preferred, because `read_policies` needs it too.
+    If permitted, all namespaces are listed and then filtered, because `read_policies` reuses that cached list.
     """
     if not namespace:
         return survey.cluster.items(f"/apis/{version}/{plural}")

@@ -100,7 +100,10 @@ class Survey:
         return {values[key] for values in metadata if key in values}
 
     def cidr_flag(self, name: str) -> list[str]:
-        """Return the CIDRs in a flag of k3s or of a Kubernetes component's pod. GKE starts kube-proxy in a shell."""
+        """Return the CIDRs in the command-line flag `--name` of k3s or of a Kubernetes component's pod.
+
+        The flag is also found inside a shell command, which is how GKE starts kube-proxy.
+        """
         commands = [
             " ".join(command_of(container))
             for pod in self.pods

@@ -23,7 +23,7 @@ def _parse_protocol(value: Any) -> int | None:
 
 
 def _parse_ports(value: Any) -> Any:
-    """Parse a port range, but keep a cloud's [first, last] as it is: its ranges may start at 0."""
+    """Parse a port range. A list [first, last] from a cloud is kept as it is, because it may start at port 0."""
     return value if isinstance(value, list) else parse_port_range(value)
 
 

@@ -153,7 +153,7 @@ class Component:
 
     @property
     def is_missing(self) -> bool:
-        """Whether the workload does not exist. One that is scaled to zero has a version, and reports no health."""
+        """Whether the workload does not exist. False for a workload that is only scaled to zero."""
         return (self.healthy, self.desired, self.version) == (False, 0, "")
 
 

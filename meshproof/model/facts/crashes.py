@@ -7,7 +7,7 @@ from meshproof.model.facts.gap import FactFamily, Gap
 
 
 class PodPurpose(str, Enum):
-    """What a pod is part of."""
+    """Whether a pod belongs to the database or to the CNI."""
 
     DATABASE = "database"
     CNI = "CNI"

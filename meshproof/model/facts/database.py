@@ -201,7 +201,7 @@ class SurvivalGoal:
 
 @dataclass(frozen=True)
 class NodeLoad:
-    """A live node's share of its CPU in use, and the free share of its fullest store; 1 is all."""
+    """A live database node's fraction of CPU in use, and the free fraction of its fullest store, from 0 to 1."""
 
     node: str
     region: str

@@ -207,7 +207,10 @@ class DatabasePodDns:
 
 @dataclass(frozen=True)
 class AddressOwner:
-    """A pod of the database's namespace that is no current member. `state` is its phase, or "Terminating"."""
+    """A pod with an IP address in the database's namespace that is terminating or is no database member.
+
+    `state` is its phase, or "Terminating".
+    """
 
     region: str
     namespace: str

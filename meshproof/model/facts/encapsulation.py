@@ -59,7 +59,9 @@ class CapturedPacket:
 
 @dataclass(frozen=True)
 class Capture:
-    """The packets of one marked cross-region pod probe and its reply, captured on one node or router.
+    """The packets of one cross-region pod probe and its reply, captured on one node or router.
+
+    The probe is *marked*: its payload has a byte pattern by which the capture recognizes it.
 
     Attributes:
         region: region of the capturing host.

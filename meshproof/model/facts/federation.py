@@ -18,7 +18,8 @@ from meshproof.model.facts.shared_rows import (
 def is_read_timeout(error: str) -> bool:
     """Return whether an error of Cilium's `troubleshoot` is the timeout of a request after the TCP and TLS handshakes.
 
-    Both requests get 1 s, whatever `--timeout` says (Cilium 1.19.4, pkg/kvstore/etcd_debug.go).
+    The command sends `GET /version` and reads an etcd key.
+    Each request gets 1 s, whatever `--timeout` says (Cilium 1.19.4, pkg/kvstore/etcd_debug.go).
     """
     if "GET /version" in error:
         return error.endswith("i/o timeout")
@@ -212,7 +213,8 @@ class IdentityCount:
     Attributes:
         out_of_range: how many are outside the numeric range of the cluster's id.
         missing: identities that the agent lacked throughout the convergence budget; None if the lists could not be
-            compared. Those of a namespace that is not global count only if it is the database's.
+            compared. Identities in a namespace that Cluster Mesh does not export (one that is not global) count
+            only for the database's namespace.
         withheld_namespace: the database's namespace, if `cluster` is known not to export it.
     """
 
@@ -289,12 +291,13 @@ class Federation(FactFamily):
     Attributes:
         health_age: the age in seconds of the oldest successful probe in `health`; None if unknown.
         health_denials: (cluster, policy) that denies the probes of health endpoints, which `health` then omits.
-        without_agents: the tier allows no exec into Cilium's agents. There are then only `services`, with the backends
-            that the clusters offer; `published_nodes`; `balance` for each node or a sample, without `known`, and with
-            `served_by` from the last round that each cluster answered; and
-            `connects` from a probe pod of each region that lacks backends.
-        aliases: (region, the clusters for which its Cilium pods have hostAliases); only `without_agents`.
-        alias_addresses: (region, remote cluster, the addresses in those hostAliases); only `without_agents`.
+        without_agents: the tier allows no exec into Cilium's agents. Only these fields are then gathered:
+            `services`, with the backends that the clusters offer; `published_nodes`;
+            `connects`, from a probe pod of each region that lacks backends; and
+            `balance`, for each node or a sample of nodes. Its items have no `known`, and their `served_by` is from the
+            last round of connections that each cluster answered.
+        aliases: (region, the clusters for which its Cilium pods have hostAliases); only if `without_agents`.
+        alias_addresses: (region, remote cluster, the addresses in those hostAliases); only if `without_agents`.
     """
 
     EXTRA_PARTS = ("reconnects",)

@@ -11,10 +11,11 @@ LOST_HANDSHAKES = 4
 
 @dataclass(frozen=True)
 class NodeRoute:
-    """The route from the node of one participant to another: "via GATEWAY dev DEVICE", or why it is discarded.
+    """The route that the node of a flow's `source` has to the `target`. Both index `Flows.participants`.
 
     Attributes:
-        underlay: the route to the other's node; "" if that is the same node or unknown.
+        route: "via GATEWAY dev DEVICE", or why the packet is discarded.
+        underlay: the route to the target's node; "" if that is the same node or unknown.
     """
 
     source: int
@@ -30,12 +31,13 @@ class FlowAttempt:
 
     Attributes:
         source: index into `Flows.participants`.
-        original: index into `Flows.participants` of a real pod that does not send, and that the source represents.
+        original: index into `Flows.participants` of the real pod in whose place `source` sends, if any.
         trial: index into `Flows.trials`; None if the target has no address, for the reason in `absence`.
         resolver: index into `Flows.trials` of a query from the source to cluster DNS, if the target is a DNS name.
         path: index into `Flows.trials` of a connection between the probe pods on the nodes of the two ends.
         frontend: the target is the ClusterIP of a Service whose backends have attempts of their own.
-        handshakes: further connections of an open TCP flow, with one SYN each. `unanswered` of them got no SYN-ACK.
+        handshakes: the number of extra connections of an open TCP flow, with one SYN each.
+        unanswered: how many of the `handshakes` got no SYN-ACK.
     """
 
     flow: str

@@ -25,7 +25,7 @@ class Gap:
         node: the only node that it concerns, if any.
         flow: the only declared flow that it concerns, if any.
         shows_fault: the database timed out or failed, as opposed to rejecting the user or the request.
-        next_check: the end of `error`, if that says what keeps a node from being probed.
+        next_check: advice on what to check if a node cannot be probed, or "". `error` ends with the same text.
     """
 
     region: str
@@ -127,9 +127,9 @@ def select_gaps(gaps: Iterable[Gap], *parts: str) -> list[Gap]:
 
 @dataclass(frozen=True)
 class Confirmation:
-    """The record that a failed observation was repeated beside a control: how the first and the control failed.
+    """The record that a failed observation was repeated together with a positive control, such as a smaller request.
 
-    A failure is confirmed only if it repeats while the control passes. Verdicts report both observations, so that an
+    A failure is confirmed only if it recurs while the control passes. Verdicts report both observations, so that an
     intermittent fault remains visible.
 
     Attributes:

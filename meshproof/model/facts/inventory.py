@@ -47,9 +47,10 @@ class ExcludedNode:
 
     Attributes:
         reason: the excluding label, "autoscaling", "deleted", "cordoned", or the text of its problem.
-        planned: it counts towards `node_count`. Neither a label, autoscaling nor its deletion accounts for it.
+        planned: it counts towards the plan's `node_count`: it is not excluded for a label, autoscaling or deletion.
         problem: what is wrong with the node or its probe pod; None if the node is left out on purpose.
-        unready_components: if it is down, the `component_of` each of its pods that is neither Ready nor terminating.
+        unready_components: if the node is down, the component names (such as "calico-node") of its pods that are
+            neither Ready nor terminating.
     """
 
     node: Node
@@ -158,14 +159,17 @@ class Inventory(FactFamily):
     def in_listed_regions(self, gaps: Iterable[Gap]) -> list[Gap]:
         """Return the gaps except those of the unreachable regions of which no node is known.
 
-        A check that ignores those regions passes the result as `reference_gaps`.
+        A check that ignores those regions passes the result to `conclude` as `reference_gaps`.
         """
         unlisted = self.unlisted_regions
         return [gap for gap in gaps if gap.region not in unlisted]
 
     @property
     def counted_nodes(self) -> tuple[Node, ...]:
-        """The verified nodes, plus the excluded ones that count towards `node_count` and are up or needed."""
+        """The verified nodes, plus excluded ones that count towards `node_count` and are up or needed.
+
+        A node is needed if the database or the mesh depends on it, as on a route reflector.
+        """
         planned = (entry for entry in self.excluded_nodes if entry.planned)
         return (*self.nodes, *(entry.node for entry in planned if entry.node.needed_because or not entry.is_down))
 

@@ -62,7 +62,7 @@ class Operation:
         number: unique in the history, in order of invocation.
         client: Jepsen's process. It runs one operation at a time and is retired after an indeterminate one.
         region: the client's region.
-        key: the name of the register or ledger.
+        key: the name of the register (a single value) or ledger (a set to which unique elements are appended).
         value: the arguments: APPEND (element,); WRITE (new,); COMPARE_AND_SET (old, new); otherwise ().
         output: READ_LEDGER the elements; READ (value,), or () if unset; otherwise ().
         invoked: the invocation time (s, monotonic clock of the runner).

@@ -62,8 +62,8 @@ class PathSample:
     """The result of a TCP connect probe from one region to another. `at` is in monotonic seconds.
 
     Attributes:
-        delayed: (from, until) if the sample was held up by the agent's scheduling, or on its way to the runner. The
-            SQL clients' traffic takes the same way.
+        delayed: (from, until) of a period in which the agent was not scheduled, or the sample was in transit to the
+            runner. The SQL clients' traffic takes the same path, and so may have been delayed too.
         held: the state of an established connection between the same pods; None in recordings that predate it.
     """
 
@@ -251,12 +251,12 @@ class Outage(FactFamily):
         primary: the primary region of the user's data, or else of the workload, before the fault; "" if unknown.
         operations: the history of all clients, from the baseline until after recovery.
         finals: the final reads of every key from every region.
-        rereads: later reads, from every region, of the ledgers of earlier outages.
+        rereads: later reads, from every region, of the rows that clients appended during earlier outages.
         before: the database pods before the fault.
         after: the database pods at the end.
         seconds: the duration of the experiment.
         remarks: notes shown below the timeline.
-        edits: what the rollback found that others had edited during the outage.
+        edits: the changes that others made to objects during the outage, as found by the rollback.
         impact: the prediction made just before the fault; None in older recordings.
         canaries: the history of the queries in `database.canaries`.
         watched: `meshproof watch` recorded it and injected nothing. Mode and milestones are inferred, and `regions`

@@ -330,13 +330,13 @@ class PortScan:
 
     Attributes:
         source: index into `Enforcement.participants`; `target` likewise.
-        first: start of the port range, which includes `last`.
+        first: the first port of the range; `last` is the last one, inclusive.
         ports: the sampled ports; empty if the entire range was scanned.
         reached: ports that responded. A TCP reset counts, since the SYN passed the policy.
         undecided: ports with a probe error or, if `timed_out`, for which no time was left.
         accepted: the TCP ports among `reached` that accepted the connection; None if that was not recorded.
         control: whether positive controls passed before and after; None if the declared ports are the control.
-        limited_by: why a scan that could have covered all ports is a sample.
+        limited_by: why only a sample of ports was scanned although a full scan was intended, or "".
         loss: (lost, sent) of the control SYNs during each pass over the ports; empty if there were none.
     """
 

@@ -40,9 +40,10 @@ class LossSample:
         stuck: the source ports of the flows that no retransmission delivered, while others worked.
         segments: the data packets of the delivered flows, with retransmissions. `lost_segments` is one-way loss.
         datagrams: the UDP echo requests, each sent once. `lost_datagrams` is round-trip loss.
-        held: the kernel kept each flow on its path through a UDP tunnel. That needs Linux 5.18.
+        held: retransmissions kept each flow's hash, and so its ECMP path through a UDP tunnel. That needs Linux 5.18.
         failing_ports: (first, last, flows tried) of each range of source ports in which several flows failed and none
-            worked. It counts further flows from ports next to `stuck` ones. None if the kernel chose the ports.
+            worked. This includes extra flows sent from ports next to `stuck` ones.
+            None if the kernel chose the ports.
     """
 
     pair: NodePair
@@ -60,7 +61,10 @@ class LossSample:
 
 @dataclass(frozen=True)
 class PacketLoss(FactFamily):
-    """The loss samples. A pair that lost anything has a second, larger sample, and one between its nodes."""
+    """The packet loss samples of node pairs.
+
+    A pair whose pods lost packets has two more samples: a larger one, and one between the nodes' host networks.
+    """
 
     EXTRA_PARTS = ("loss",)
 
@@ -147,7 +151,7 @@ class ThroughputSample:
         return self.rate * self._speedup((self.rounds - round_trips) * self.rtt)
 
     def path_factor(self, rtt: float) -> float:
-        """Return the factor by which the rate would rise with an RTT of `rtt` seconds; 1 unless that is shorter."""
+        """Return the factor by which `rate` would rise with an RTT of `rtt` seconds; 1 unless `rtt` < `self.rtt`."""
         return self._speedup(self.rounds * max(0.0, self.rtt - rtt))
 
     def _speedup(self, saved: float) -> float:
@@ -193,7 +197,7 @@ class IdleConnections(FactFamily):
 
 
 class DataPlane(str, Enum):
-    """What filters the traffic of a node's pods. Of several on one node, the first in this order counts."""
+    """The technology that filters the traffic of a node's pods. If a node has several, the first listed here counts."""
 
     CALICO_EBPF = "Calico's eBPF data plane"
     AWS_EBPF = "the eBPF policy agent of the Amazon VPC CNI"
@@ -350,10 +354,11 @@ class ServicePropagation:
     """The result of the last request for a new test Service: from a node, or to the DNS server `pod` on that node.
 
     Attributes:
-        service: its ClusterIP and port, or its DNS name.
+        service: the Service's ClusterIP and port, or its DNS name.
         seconds: the age of the Service when the request was made. Failures are repeated for `budgets.convergence`.
         failure: an RCODE, "no record" or a `ProbeOutcome`; "" if the Service was known.
-        control_failure: how the connections to its backends, or the query for an old name, failed; or "".
+        control_failure: how the positive control failed, or "". The control is a direct connection to the backends,
+            or a query for a name that existed before.
         lacks_endpoint_slice: the Service had no EndpointSlice after that failure. False if they could not be listed.
     """
 

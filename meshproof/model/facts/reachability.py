@@ -365,9 +365,10 @@ class RegionPairPerformance:
 
     @property
     def rtt_overhead(self) -> float | None:
-        """The lowest pod RTT minus the 90th percentile of the node RTT, in seconds; None if one was not measured.
+        """The lowest pod RTT minus the 90th percentile of the node RTT, in seconds; None without either's median.
 
-        These two values are compared because the RTTs of the nodes' own paths differ too.
+        Comparing these extremes keeps the RTT variation among the nodes' own paths from counting as overhead.
+        An extreme that was not measured is replaced by the median.
         """
         if self.pod_rtt is None or self.node_rtt is None:
             return None

@@ -55,7 +55,7 @@ type Rows[Row: OnNode] = tuple[Row, ...] | SharedRows[Row]
 
 
 class RowCollector[Row: OnNode]:
-    """Collects the tables of nodes, and shares their rows once there are more than `limit`.
+    """Collects per-node tables, such as routes. Above `limit` rows, a row that several nodes have is stored once.
 
     A node's rows with the same `key`, such as its routes to one prefix, keep their order.
     """
@@ -132,7 +132,7 @@ def node_tables[Row: OnNode, Table](
 def equivalent_nodes(nodes: Iterable[NodeKey], *tables: dict[NodeKey, Any]) -> list[list[NodeKey]]:
     """Group the nodes of each region that have the same table object in every one of `tables` (see `node_tables`).
 
-    One result then holds for a whole group. Nodes without an entry in the first result are left out.
+    A check then needs to evaluate only one node per group. Nodes that are not in `tables[0]` are left out.
     """
     groups: defaultdict[Hashable, list[NodeKey]] = defaultdict(list)
     for node in nodes:

@@ -216,8 +216,8 @@ class Tls(FactFamily):
         """The old CA certificates that are still in a bundle after a rotation, but are no longer needed.
 
         CockroachDB's rotation procedure keeps the old CA in ca.crt.
-        Each file with such a CA also has a valid one that ends later. That one has the same key, or else no observed
-        certificate is signed with the old key.
+        A CA counts as replaced if each bundle that has it also has a valid CA that expires later, and either that newer
+        CA has the same key or no observed certificate is signed with the old key.
         """
         observed = set().union(*self._bundles)
         signed = (*observed, *self.client_chain)

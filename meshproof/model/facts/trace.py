@@ -71,8 +71,8 @@ class TracedRoute:
 
     Attributes:
         route: "via GATEWAY dev DEVICE", or the type of a route or rule that discards the packet, such as "blackhole".
-        rules: as in `ip rule`, the one that selected a table other than main. The kernel does not report the table
-            for a packet that it discards, so these are then all added rules that match.
+        rules: the policy routing rule (`ip rule`) that selected a table other than main, if any. For a discarded
+            packet, the kernel reports no table, so this lists all non-default rules that match the packet.
     """
 
     region: str
@@ -85,9 +85,9 @@ class TracedRoute:
 class ProbeRole(str, Enum):
     """The purpose of a probe in a trace without capture.
 
-    FLOW: it has the protocol and the addresses of the flow, and such ports.
+    FLOW: imitates the traced flow, with the same protocol and addresses, and similar ports.
     CONTROL: other traffic of the same sender. It shows which hops answer.
-    PEER: the flow's traffic from a third node. It shows whether the receiving node admits any.
+    PEER: the flow's traffic from a third node. It shows whether the receiving node accepts such traffic at all.
     """
 
     FLOW = "flow"
@@ -139,9 +139,9 @@ class TtlProbes:
 
 @dataclass(frozen=True)
 class OtherPaths:
-    """The numbers of working and failing paths between one end of a flow and the other nodes at its far end.
+    """The numbers of working and failing paths between one end of a flow and the other end's cluster.
 
-    Only paths with the same traffic count, to or from the nodes of the far end's cluster.
+    The paths lead to or from that cluster's other nodes, and count only if they carry the same traffic as the flow.
     """
 
     working: int = 0
@@ -153,7 +153,7 @@ class Trace:
     """The trace of one failed flow: its packet captures or, if `ttl` is set, its probes with a low TTL.
 
     Attributes:
-        controls: flows of the probe pods on the same nodes. They show what is observable.
+        controls: attempts between the probe pods on the same nodes. They show which packets the captures can see.
         tunnelled: the plan has a tunnel between the two nodes.
         pcap: the packets of `attempts` on all interfaces, as a base64-encoded pcapng file; pcap in older facts.
         gaps: the nodes whose capture failed or was incomplete. None of their packets is included.

@@ -60,7 +60,10 @@ class Decisions:
         return next((row for row in self.rows if row.mark == self.mark), None)
 
     def marks_at(self, regions: Collection[str] = (), outage: str = "") -> list[MarkEntry]:
-        """Return the marks that concern these regions, or this outage. A finding without a place concerns all."""
+        """Return the marks ("failed" etc.) of the findings in `regions` or, if it is given, in `outage`.
+
+        A finding that names no region applies to all regions, and one that names no outage to all outages.
+        """
         marks = [entry for row in self.rows for entry in row.marks]
         if outage:
             return [entry for entry in marks if entry.outage in ("", outage)]
@@ -71,7 +74,10 @@ class Decisions:
         return any(set(entry.regions) == set(regions) for entry in self.marks_at(regions))
 
     def cell(self, observed: Observation, regions: Collection[str] = (), outage: str = "") -> Cell:
-        """Return an observation as a cell with its mark. A deviation that is waived, or has no finding, is neutral."""
+        """Return a table cell for a measured value, coloured by the findings in `regions` or `outage`.
+
+        A deviation that is waived, or that has no finding, gets the mark "neutral".
+        """
         marks = {entry.mark for entry in self.marks_at(regions, outage)}
         return Cell(self._mark_of(observed, marks), observed.text, observed.detail)
 

@@ -140,9 +140,9 @@ def _reachability(probes: list[Probe], healthy: set[int]) -> Observation:
 
 
 def _latency_matrix(performance: PathPerformance, decisions: Decisions) -> Matrix:
-    """Return the matrix of round-trip times between regions, in ms. A cell deviates only if it has a finding.
+    """Return the matrix of round-trip times between regions, in ms.
 
-    A median alone does not show that a link is too slow.
+    A cell is shown as deviating only if a finding is about its link: a median alone does not prove a link too slow.
     """
     cells = {}
     for pair in performance.pairs:

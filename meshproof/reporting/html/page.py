@@ -152,7 +152,7 @@ def decisions_by_figure(compliance: Compliance) -> dict[str, Decisions]:
 
 
 def _refuted_survival(compliance: Compliance) -> str:
-    """Return the report's sentence on why the database would not survive a region loss; "" unless it says so."""
+    """Return why the database would not survive a region loss, as a sentence; "" unless the answer is no."""
     return "".join(
         answer.figure for answer in compliance.answers if (answer.question, answer.answer) == (SURVIVAL, Answer.NO)
     )
@@ -181,14 +181,20 @@ def key_figures(
 
 
 def _figure(row: RequirementEntry, text: str, detail: str) -> Cell:
-    """Return a key figure's cell with the mark of its requirement, and with the reason unless that is met."""
+    """Return the cell of a key figure, coloured by the requirement `row`.
+
+    Its tooltip is `detail` if the requirement is met, and otherwise the verdict and its reason.
+    """
     if row.verdict is not Outcome.MET:
         return Cell(row.mark, text or "not measured", f"{row.label.replace('-', ' ')}: {row.reason}")
     return Cell(row.mark, text, detail) if text else Cell("neutral", "not measured")
 
 
 def _longest_rto(outages: Sequence[OutageRow]) -> Cell:
-    """Return the cell of the longest or an unmeasured RTO. A shorter one is chosen only if it fails the gate."""
+    """Return the cell of the outage with the worst RTO: an unmeasured one, or else the longest.
+
+    An outage with a shorter RTO is chosen only if it fails the gate.
+    """
     longest_first = sorted(outages, key=lambda outage: (bool(outage.entry.service), -longest_rto_s(outage.entry)))
     cells = [outage.rto for outage in longest_first if outage.rto]
     mark = worst_mark(cell.mark for cell in cells)

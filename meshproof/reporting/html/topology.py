@@ -102,9 +102,9 @@ def _datastore_sessions(plan: Plan, federation: Federation) -> Iterable[tuple[Re
 def _session_cells(
     plan: Plan, sessions: Iterable[tuple[RegionPair, bool]], decisions: Decisions
 ) -> dict[RegionPair, Cell]:
-    """Return a cell "UP/TOTAL" of the sessions for each ordered pair of regions. A finding on the pair marks it.
+    """Return a cell "UP/TOTAL" that counts the sessions of each ordered pair of regions.
 
-    The counts alone would hide rejected routes.
+    A finding about the pair colours the cell even if all sessions are up, because routes can still be rejected.
     """
     states = grouped(sessions)
     cells = {}
@@ -128,7 +128,10 @@ def down_by_region(fleet: Fleet, inventory: Inventory | None, decisions: Decisio
 
 
 def _node_counts(plan: Plan, inventory: Inventory, decisions: Decisions) -> dict[str, Observation]:
-    """Return the node count of each region that has a finding about nodes. Nothing else shows a deleted node."""
+    """Return the node count of each region that has a finding about nodes.
+
+    A deleted node is not listed as down, so the count is the only sign of it.
+    """
     counts = Counter(node.region for node in inventory.registered_nodes)
     return {
         region.name: Observation(pluralize(counts[region.name], "node"), f"see {NODES}", deviates=True)

@@ -51,7 +51,10 @@ def _describe_path(trace: Trace, result: TraceResult) -> Sequence[tuple[str, ...
 
 
 def summarize_trace(trace: Trace, result: TraceResult) -> str:
-    """Return where the flow is lost, with the routing rule there and the first change, if any."""
+    """Return one line that says where a traced flow loses its packets or, without loss, how many probes succeeded.
+
+    It adds any suspect `ip rule` at that place, and the first change to the packets on their path, such as NAT.
+    """
     flow, loss, total = trace.flow, result.loss, len(trace.attempts)
     if loss is None:
         return f"{sum(attempt.outcome is ProbeOutcome.OPEN for attempt in trace.attempts)} of {total} probes answered"

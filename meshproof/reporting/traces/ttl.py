@@ -28,7 +28,7 @@ def describe_error(probe: TtlProbe) -> str:
 
 
 def describe_ttls(probes: TtlProbes) -> list[tuple[str, ...]]:
-    """Return a table row for each direction and TTL: a label, the answers to the flow, and those to the controls."""
+    """Return a table row for each direction and TTL: a label, and the answers to the flow's and the control probes."""
     rows: list[tuple[str, ...]] = []
     for name, all_sent in (("request", probes.requests), ("like a reply", probes.replies)):
         sent = usable_probes(all_sent)
@@ -42,7 +42,7 @@ def describe_ttls(probes: TtlProbes) -> list[tuple[str, ...]]:
 
 
 def _ttls_to_show(sent: Sequence[TtlProbe]) -> list[int]:
-    """Return the low TTLs up to the one after the last that caused "time exceeded", and the full TTL."""
+    """Return the TTLs that get a table row: those up to one above the last "time exceeded", and `FULL_TTL`."""
     expired = {probe.ttl for probe in sent if probe.expired}
     last_answered = max(expired - {FULL_TTL}, default=0)
     ttls = {probe.ttl for probe in sent if probe.role is not ProbeRole.PEER}

@@ -175,7 +175,10 @@ def _of_primary(mode: OutageMode) -> Experiment:
 
 
 def experiments_for(requirement: str, experiments: Iterable[Experiment]) -> tuple[Experiment, ...]:
-    """Return the experiments that a requirement's catalogue entry selects."""
+    """Return the `experiments` that test a requirement: those that match the outages in its catalogue entry.
+
+    If the entry names no outage mode, all experiments match.
+    """
     entry = load_catalogue().get(requirement)
     modes = set(map(OutageMode, entry.outages))
     if not modes:
@@ -239,11 +242,13 @@ def failed_outage(experiment: Experiment, plan: Plan, version: str, error: objec
 
 @dataclass(frozen=True)
 class FaultDurations:
-    """The time limits of one outage. Downtime counts from the start of the injection, the rest from its effect.
+    """The time limits of one outage.
+
+    Limits on downtime count from the start of the injection. The others count from when the fault takes effect.
 
     Attributes:
         hold: the minimum duration of the fault, unless the RTO budget is exceeded earlier.
-        timeout: the longest wait for SQL service. A statement without a quorum needs its own timeout to fail.
+        timeout: the longest wait for SQL service. It allows for a statement without a quorum to time out.
         staged: the longest wait for service after the first of two regions is restored; zero in other outages.
     """
 
@@ -268,7 +273,10 @@ class FaultDurations:
 
     @property
     def unconfirmed(self) -> timedelta:
-        """The downtime at which an injection is aborted. It is longer if the loss of quorum is intended."""
+        """The database downtime after which an injection is aborted if its fault has not yet taken effect.
+
+        The limit is longer if the loss of quorum is intended.
+        """
         return INJECTION if self.staged else self.timeout
 
     @property
@@ -293,7 +301,10 @@ def takes_majority(plan: Plan, experiment: Experiment) -> bool:
 
 
 def trial_regions(plan: Plan, mode: OutageMode, targets: Iterable[str]) -> list[str]:
-    """Return the `targets` that get a trial restart of one database pod: those with several, if `mode` kills pods."""
+    """Return the `targets` in which one database pod is restarted as a trial before the outage.
+
+    These are the regions with several database pods, and only if `mode` kills pods.
+    """
     if mode not in (OutageMode.PODS, OutageMode.POD_EACH, OutageMode.POWER):
         return []
     return [region for region in targets if database_of(plan).replicas_in(region) > 1]

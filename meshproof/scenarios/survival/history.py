@@ -109,9 +109,9 @@ class HistoryRecorder:
             return [operation for operation in self._last_acks.values() if operation.region in regions]
 
     def min_acknowledged(self, regions: Collection[str], since: float) -> int:
-        """Return the fewest successful reads, or writes, that any of `regions` has invoked since `since`.
+        """Count each region's successful reads, and its successful writes, and return the lowest of these counts.
 
-        Canary queries do not count.
+        Only operations invoked since `since` (s, monotonic) count, and canary queries do not.
         """
         counts = Counter(
             (op.region, op.op_type in READS)

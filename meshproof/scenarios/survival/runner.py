@@ -152,7 +152,7 @@ class OutageRunner:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Stop the clients and drop their data, unless the database has not recovered and could not drop it."""
+        """Stop the SQL clients, and drop the workload database unless the database has not recovered from an outage."""
         if self._workload is not None:
             self._workload.stop()
             if self._recovered:
@@ -199,7 +199,7 @@ class OutageRunner:
 
 
 class _ExperimentRun:
-    """The state of one running experiment. `earlier` holds the keys of the preceding experiments."""
+    """The state of one running experiment. `earlier` holds the database keys that preceding experiments used."""
 
     def __init__(
         self,
@@ -297,7 +297,10 @@ class _ExperimentRun:
         )
 
     def _try_restarts(self) -> tuple[str, ...]:
-        """Restart one database pod per target region as a trial. Return the targets, now fixed; () without a trial."""
+        """Restart one database pod per target region as a trial before the outage, if `trial_regions` calls for that.
+
+        Return the target regions, which the outage must then use even if the primary moves; () if no trial applies.
+        """
         context, mode = self._context, self._experiment.mode
         if not trial_regions(context.plan, mode, self._regions):
             return ()
@@ -506,7 +509,10 @@ class _ExperimentRun:
         return lost_survivor(self._survivors, recent, must_be_ready=self._survivors_must_be_ready())
 
     def _survivors_must_be_ready(self) -> bool:
-        """Return whether an unready surviving pod counts as lost: not during a failover, or without a quorum."""
+        """Return whether a database pod outside the target regions counts as lost if it is not Ready now.
+
+        It does not while a failover may be in progress, or if the outage is expected to cost the database its quorum.
+        """
         if self._takes_majority or SYSTEM in self._impact.databases:
             return False
         last = self._events[-1]
@@ -552,8 +558,9 @@ class _ExperimentRun:
     def _open_minority_sessions(self, regions: Sequence[str], stack: ExitStack) -> list[_MinoritySession]:
         """Open SQL sessions in regions about to lose quorum; return (region, delay, request, session) for each.
 
-        A node without quorum accepts no login, and the workload's sessions end with the first statement that blocks.
-        The reads come after the majority has written, so that a stale one shows in the history.
+        The sessions are opened in advance because a node without quorum accepts no login. The workload's own sessions
+        do not suffice, because they end with the first statement that blocks. The reads are delayed until the majority
+        has written, so that a stale read shows in the history.
         """
         step = self._durations.hold / _HOLD_STEPS
         append: Request = (OperationType.APPEND, self._keys.ledger, lambda number: (number,))
@@ -666,7 +673,7 @@ class _ExperimentRun:
     def _has_enough_samples(
         self, history: HistoryRecorder, samples: MonitorSamples, targets: Sequence[str], since: float
     ) -> bool:
-        """Return whether the checks have enough samples for the fault to be healed."""
+        """Return whether enough samples were collected during the fault for the checks, so that it can be healed."""
         mode, timing = self._experiment.mode, self._context.timing
         survivors = [name for name in self._regions if name not in targets]
         if mode in DATA_PLANE_INTACT and time.monotonic() - since < timing.min_fault.total_seconds():
@@ -682,7 +689,10 @@ class _ExperimentRun:
         return [region for region in regions if is_http_open(self._context.plan, region)]
 
     def _wait_for_recovery(self, history: HistoryRecorder, samples: MonitorSamples) -> None:
-        """Wait for full replication, also past its budget: data loss matters most after the hardest outage."""
+        """Wait until the database is fully replicated again, and then observe its service.
+
+        The wait exceeds the rejoin budget, because measuring data loss matters most after the hardest outage.
+        """
         healed = time.monotonic()
         budgets = self._context.plan.budgets
         database = self._context.database

@@ -24,14 +24,17 @@ type Request = tuple[OperationType, str, Callable[[int], tuple[int, ...]]]
 
 @dataclass(frozen=True)
 class WorkloadKeys:
-    """The database keys of one experiment. No other uses them, so its history contains every write to them."""
+    """The database keys of one experiment: a ledger (an append-only list) and registers (single values).
+
+    No other experiment uses these keys, so this experiment's history contains every write to them.
+    """
 
     ledger: str
     registers: tuple[str, ...]
 
     @classmethod
     def of(cls, name: str) -> WorkloadKeys:
-        """Return the ledger key and the register keys of the experiment called `name`."""
+        """Return the keys of the experiment `name`: one ledger (an append-only list) and four registers (values)."""
         return cls(f"ledger-{name}", tuple(f"register-{number}-{name}" for number in range(1, 5)))
 
     @property

@@ -31,10 +31,10 @@ SWITCH_S = 2.0
 
 
 class SupervisedMonitor:
-    """A `ProbeMonitor` that is restarted whenever its pods change. A thread per region replaces lost pods.
+    """A `ProbeMonitor` that is restarted whenever its probe pods change. A thread per region replaces lost ones.
 
     Attributes:
-        replacements: by region, the recent intervals in which a lost probe pod may have been monitored.
+        replacements: by region, the recent time intervals in which the samples may come from a lost probe pod.
     """
 
     def __init__(
@@ -107,9 +107,9 @@ class SupervisedMonitor:
                     deployed = time.monotonic()
 
     def _use(self, region: str, own: ProbeSet, since: float) -> None:
-        """Switch a region's monitoring and tunnels to the probe pods `own`; keep the old ones if it has none.
+        """Switch a region's monitoring and tunnels to the probe pods in `own`, unless `own` has no pod-network pod.
 
-        A region without probe pods may be down, so its last pods must remain the targets.
+        A region without probe pods may be down, so the other regions must keep probing its previous pods.
         """
         if not own.on_pods():
             return

@@ -44,7 +44,8 @@ class WatchResult:
 
     Attributes:
         records: at least one record.
-        unhealthy: why the database was not healthy at the end, or "". The record of an expected loss covers its rejoin.
+        unhealthy: why the database was not healthy at the end, or "". It is also "" if the database has not recovered
+            from an expected region loss, because the record of that loss shows the failed rejoin.
         overdue: whether the whole rejoin budget passed before the database was healthy again.
     """
 

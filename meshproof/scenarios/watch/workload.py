@@ -37,7 +37,7 @@ RATE = WorkloadRate(interval=timedelta(milliseconds=400))
 
 
 class _History(HistoryRecorder):
-    """The history of one set of keys. It passes operations on to `listener`, without their outputs."""
+    """The log of SQL operations on one set of keys. `listener` gets each completed operation, without its output."""
 
     def __init__(self, folder: Path, name: str, listener: Callable[[Operation], None]) -> None:
         self.path = folder / f"{name}.jsonl"
@@ -53,7 +53,9 @@ class _History(HistoryRecorder):
 
 
 class RotatingWorkload:
-    """SQL clients in each region that rotate keys, and a checker of their histories. Only anomalous ones stay on disk.
+    """SQL clients in each region that regularly switch to new keys, and a checker of each key set's history.
+
+    A checked history stays on disk only if it has an anomaly.
 
     Attributes:
         completed: the SQL operations, appended as they complete. The caller removes them.
@@ -89,7 +91,7 @@ class RotatingWorkload:
     def finish(self) -> tuple[Operation, ...]:
         """After `stop`, check the remaining histories for lost writes, and return the newest one's final reads.
 
-        The ledgers of the histories that were checked earlier are read again too.
+        The ledgers (append-only lists) of the histories that were checked earlier are also read again for lost writes.
         """
         earlier = list(self._ledgers)
         readable = self._regions
@@ -157,7 +159,10 @@ class RotatingWorkload:
         )
 
     def _reread(self, ledgers: list[str], region: str) -> None:
-        """Report writes to `ledgers` that were lost after their history was checked. Remove each one that is read."""
+        """Read ledgers (append-only lists) again from `region`, and report acknowledged writes that are now missing.
+
+        `ledgers` has their keys. Each key is removed from that list once it has been read.
+        """
         if not ledgers:
             return
         with (

@@ -145,9 +145,10 @@ class CockroachDB:
     def _connect(
         self, region: str, database: str, within: timedelta, *, local: bool, strict: bool = False, share: float = 0.0
     ) -> SqlSession:
-        """Try the hosts in turn, each for `HOST_TIMEOUT`, or for `share` of the timeout if that is longer.
+        """Open a SQL session from `region` to the first host that accepts one. Raises SessionError.
 
-        With `strict`, the session's setup must succeed: a history needs current reads from known nodes.
+        Each host gets `HOST_TIMEOUT`, or the fraction `share` of `within` if that is longer. With `strict`, the
+        session's setup must succeed too, because an operation history needs current reads from known nodes.
         """
         deadline = time.monotonic() + within.total_seconds()
         host_timeout = max(HOST_TIMEOUT, share * within)
@@ -229,8 +230,8 @@ class CockroachDB:
     def unhealthy_reason(self) -> str:
         """Return "" if all planned nodes are live, ready and connected, and all ranges healthy, or else the reason.
 
-        Callers poll this while the cluster is busiest. Until it is healthy, one session stays open, and the last reason
-        is repeated until the metrics can have changed. "" is always a new result. Not thread-safe.
+        Callers poll this while the cluster is busiest. To limit the load while it is unhealthy, one session is reused,
+        and the last reason is cached until the metrics can have changed. "" is never cached. Not thread-safe.
         """
         if self._unhealthy and time.monotonic() < self._next_health_check:
             return self._unhealthy
@@ -254,7 +255,10 @@ class CockroachDB:
         return bool(state.fault)
 
     def _health_session(self) -> tuple[QueryFunction, QueryFunction]:
-        """Return the health session's query functions, reopening it if its node is silent. Raises DatabaseError."""
+        """Return the query functions of the session that health checks reuse. Raises DatabaseError.
+
+        The session is reopened if its node no longer answers.
+        """
         if self._health_queries:
             try:
                 self._health_queries[1](statements.VERSION)
@@ -323,7 +327,10 @@ class CockroachDB:
             return [load.load_of(node, regions, usage) for node in load.read_live_nodes(cluster)]
 
     def primary_region(self) -> str:
-        """Return the primary region of the user's data, or else of the workload's leases or database; "" if unknown."""
+        """Return the primary region of the user's databases; "" if no region is known.
+
+        The fallbacks are the region with most leaseholders of the workload database, then that database's primary.
+        """
         try:
             with closing(self._any_session(self._plan.login_database)) as session:
                 query = self._status_query(session)
@@ -340,7 +347,7 @@ class CockroachDB:
             return ""
 
     def _user_primary(self, query: QueryFunction) -> str:
-        """Return the main primary region of the user's databases, or "" if none is known."""
+        """Return the most frequent primary region among the user's databases, or "" if none is known."""
         with ignore_errors("reading the primary regions", DatabaseError):
             primaries = primary_regions(self._plan, statements.read_goals(query))
             return next((region for region in primaries if region in self._regions), "")
@@ -373,7 +380,10 @@ class CockroachDB:
         return [RangeSample.of(now, region, count) for count in counts]
 
     def _read_live_counts(self, region: str) -> tuple[ReplicationCount, ...]:
-        """Read the range gauges of live nodes over SQL. A dead node's last ones would count its ranges twice."""
+        """Read the range counts of the live nodes over SQL.
+
+        Dead nodes are left out, because their last stored gauges would count their ranges a second time.
+        """
         live: set[str] = set()
         with closing(self._connect(region, self._plan.login_database, HOST_TIMEOUT, local=True)) as session:
             query = self._status_query(session, console.POLL_TIMEOUT)
@@ -652,9 +662,10 @@ class CockroachDB:
         raise errors[0] if errors else SessionError(needs_port(self._plan.sql_port))
 
     def _hosts(self, region: str, *, local: bool) -> Iterator[str]:
-        """Yield the hosts that a client tries: its region's Service, then its own pods or, in turns, remote ones.
+        """Yield the hosts that a client in `region` tries: the region's Service, and then database pods.
 
-        A remote ClusterIP may be unroutable, or may belong to a Service of the client's own cluster.
+        With `local` these are the region's own pods, otherwise those of the other regions, alternating between regions.
+        Remote Services are not used: their ClusterIP may be unroutable, or belong to a Service of the client's cluster.
         """
         if region in self._open_regions:
             yield self._service_hosts[region]
@@ -664,9 +675,9 @@ class CockroachDB:
 
     @contextmanager
     def _status(self) -> Iterator[tuple[QueryFunction, QueryFunction]]:
-        """Yield query functions for the user's data and for the nodes. Raises DatabaseError.
+        """Yield two SQL query functions: one for the user's data, and one for node status. Raises DatabaseError.
 
-        They differ in a virtual cluster, if the same login is valid in the system virtual cluster.
+        They are the same, unless the login is to a virtual cluster and is also valid in the system virtual cluster.
         """
         with ExitStack() as stack:
             query = cluster = self._status_query(
@@ -695,7 +706,10 @@ class CockroachDB:
         return query
 
     def _counts(self, query: QueryFunction, *, verify: bool = False) -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
-        """Read range counts from the metrics endpoints, falling back to SQL, whose server is always verified."""
+        """Return each node's range counts, and gaps, from the metrics endpoints or else over SQL.
+
+        `verify` verifies the certificates of the metrics endpoints. That of the SQL server is always verified.
+        """
         counts, _, gaps = self._console.metrics(self._members, verify=verify)
         has_unplanned_nodes = any((count.live_nodes or 0) > len(counts) for count in counts)
         if gaps or has_unplanned_nodes:
@@ -708,7 +722,7 @@ class CockroachDB:
         return counts, gaps
 
     def _all_gauges(self, query: QueryFunction) -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
-        """Return the range counts and gaps, with each node's failing connections read over SQL if they are missing."""
+        """Return each node's range counts, and gaps. A missing count of failing RPC connections is read over SQL."""
         counts, gaps = self._counts(query)
         if any(count.broken_links is None for count in counts):
             with ignore_errors("reading the failing connections again", DatabaseError):
@@ -729,7 +743,7 @@ def _run_within_query_timeout(session: SqlSession, timeout: timedelta, text: str
 
 
 def _collect[T](part: str, read: Callable[[], T], default: T, gaps: list[Gap]) -> T:
-    """Return the result of `read` or, with a gap in that part of the facts, the default."""
+    """Return `read()`. On a DatabaseError, add a gap for the facts' field `part` to `gaps`, and return `default`."""
     try:
         return read()
     except DatabaseError as error:

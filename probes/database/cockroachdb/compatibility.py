@@ -35,7 +35,10 @@ class Attempt:
 
 
 def try_endpoints(client: console.ConsoleClient, members: Sequence[PlannedMember]) -> Iterator[Attempt]:
-    """Request each endpoint of every pod whose port is open to clients, and yield its first failure."""
+    """Request the health and metrics endpoints of every database pod whose HTTP port is open to clients.
+
+    Yield one `Attempt` per endpoint, with the error of the first pod that failed, if any.
+    """
     members = client.permitted(members)
     if not members:
         return
@@ -113,7 +116,10 @@ def try_ranges(query: QueryFunction, cluster: QueryFunction, database: str) -> I
 def _attempt(
     query: QueryFunction, name: str, purpose: str, read: Callable[[QueryFunction], object] | None = None
 ) -> Attempt:
-    """Call `read`, or else run the statement `name`; return the attempt with its error or its widest columns."""
+    """Call `read`, or else run the statement `name`, and return an `Attempt` with any error.
+
+    Its `columns` are those of the result with the most columns or, after an error, of the last statement.
+    """
     columns: list[tuple[str, ...]] = [()]
 
     def recorded(statement: str) -> Rows:
@@ -141,7 +147,7 @@ def read_grants(query: QueryFunction, user: str, declared: Iterable[str]) -> lis
 
 
 def grants(user: str, databases: Sequence[str]) -> list[str]:
-    """Return the statements that give a user the privileges for a run. None lets it read a row of those databases.
+    """Return the SQL statements that give `user` the privileges for a run, but no access to rows in `databases`.
 
     Source: https://www.cockroachlabs.com/docs/stable/security-reference/authorization.
     """

@@ -96,7 +96,8 @@ class ConsoleClient:
     """An HTTPS client for the console port of database pods.
 
     The port may have a certificate for browsers, of any name and issuer, which SEC-TLS-002 evaluates. Like the kubelet,
-    this client sends no credential and accepts any certificate. `ca_file` verifies the replies that permit an outage.
+    this client sends no credential and by default accepts any certificate. It verifies the server against `ca_file`
+    only for the replies that decide whether an outage is safe.
     """
 
     def __init__(self, ca_file: str | None, dialer: Dialer, plan: Plan) -> None:

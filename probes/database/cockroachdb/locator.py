@@ -12,7 +12,10 @@ from meshproof.probes.database.members import MemberCache
 
 
 class NodeLocator:
-    """Maps node IDs to pods and regions. It caches them for outages, and any thread may look a region up."""
+    """Maps CockroachDB node IDs to pods and regions. Any thread may look a region up.
+
+    The mapping is cached, so that it remains available during outages.
+    """
 
     def __init__(self, plan: Plan, console: ConsoleClient, members: MemberCache) -> None:
         self._plan = plan
@@ -22,7 +25,10 @@ class NodeLocator:
         self._nodes: tuple[DatabaseNode, ...] = ()
 
     def locate(self, nodes: Sequence[DatabaseNode]) -> tuple[DatabaseNode, ...]:
-        """Return the nodes with `pod` set where possible. Asks the pods if a node is new, or its pod was renamed."""
+        """Return the database nodes with `pod` set where possible.
+
+        If a node is new, or its pod was renamed, the pods are asked for their node IDs.
+        """
         running = {self._pods.get(node.name) for node in nodes if node.live is not False}
         if not running.issubset(self._members.pods):
             self._pods |= {

@@ -109,7 +109,10 @@ class RangeReader:
         return ranges, any(_LIVENESS_KEY.match(row["start_key"]) for row in rows + system_rows)
 
     def read_again(self, known: Ranges, ids: Collection[int]) -> Ranges:
-        """Return the current state of the ranges `ids`, and of others in their tables. A merged range is absent."""
+        """Read the ranges `ids` again, and return them with at least the other ranges of their tables.
+
+        `known` is the earlier listing. A range that was merged into another since then is absent from the result.
+        """
         tables = {known[range_id].table for range_id in ids}
         if all(tables) and len(tables) <= MAX_TABLES:
             try:
@@ -121,7 +124,10 @@ class RangeReader:
 
     @parsing("SHOW RANGES")
     def read_tables(self, known: Ranges, tables: Iterable[str]) -> Ranges:
-        """Return the current ranges of these tables by ID, taking their owners from the earlier listing `known`."""
+        """Return the current ranges of `tables`, by range ID.
+
+        The query does not name each range's owners (its tables), so they are copied from the earlier listing `known`.
+        """
         ranges: Ranges = {}
         for table in tables:
             source = f"[SHOW RANGES FROM TABLE {table}]"
@@ -159,7 +165,7 @@ def by_state(ranges: Ranges) -> list[tuple[RangeState, list[int]]]:
 
 
 def to_placements(ranges: Ranges) -> tuple[Placement, ...]:
-    """Merge the ranges with the same owners and replicas into one `Placement` each, ordered by lowest range ID."""
+    """Merge ranges with the same owners (tables) and replicas into one `Placement` each, ordered by lowest ID."""
     groups: dict[Placement, list[int]] = {}
     for state, ids in by_state(ranges):
         groups.setdefault(state.placement, []).extend(ids)

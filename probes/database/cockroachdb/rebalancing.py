@@ -93,9 +93,10 @@ def _update(ranges: Ranges, pending: Iterable[int], current: Ranges) -> None:
 
 
 def _rank(state: RangeState) -> tuple[bool, bool, int]:
-    """Return a sort key, worst first: placements that cannot survive a region's loss, stable ones, fewer regions.
+    """Return a sort key that puts the worst placement of a range first.
 
-    A range that becomes unsafe while it moves is thus waited for, and is not represented by an earlier, safe state.
+    Placements that cannot survive a region's loss come first, then stable before rebalancing ones, then those in fewer
+    regions. A range that becomes unsafe while it moves is thus waited for, and not reported in an earlier, safe state.
     """
     layout = replica_layout(state.placement)
     voters = [number for _, number in layout.voters]

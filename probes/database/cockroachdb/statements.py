@@ -131,9 +131,10 @@ def set_timeout(timeout: timedelta) -> str:
 
 
 def create_tables(*, indexed: bool) -> tuple[str, str]:
-    """Return the CREATE TABLE statements of the ledger and the register. With `indexed`, the ledger has an index.
+    """Return the CREATE TABLE statements of the workload's ledger (append-only lists) and register (values) tables.
 
-    The index is created with its table: from v26 a new table is `schema_locked`, which can prevent CREATE INDEX.
+    With `indexed`, the ledger table has an index. It is created with the table, because from v26 a new table is
+    `schema_locked`, which can prevent CREATE INDEX.
     """
     ledger, register = TABLES
     return f"{ledger.removesuffix(')')}, INDEX (name, entry))" if indexed else ledger, register
@@ -262,9 +263,10 @@ def _infer_links(
 ) -> Iterator[NodeLink]:
     """Yield a link for each ordered pair of nodes, given each one's latencies and its count of failing connections.
 
-    A node lists every other, with the latency 0 if its heartbeats fail or if it has never dialled it
-    (`getNetworkActivity` in CockroachDB's pkg/server/status/recorder.go). Only the count tells the two apart. It also
-    includes the connections to dead nodes, whose number the nodes that reach all live peers show.
+    A node reports the latency 0 for a peer both if its heartbeats to that peer fail and if it has never dialled it
+    (`getNetworkActivity` in CockroachDB's pkg/server/status/recorder.go). Only its count in `broken` tells these cases
+    apart. That count includes connections to dead nodes. Their number is taken from the counts of the nodes that reach
+    all live peers.
     """
     dead = {node.name for node in nodes if node.live is False}
     are_dead_known = bool(nodes) and all(node.live is not None for node in nodes)

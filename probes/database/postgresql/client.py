@@ -110,8 +110,9 @@ class PatroniClient:
     ) -> SqlSession:
         """Connect from a region to the first member that accepts; with `write`, it must be the primary.
 
-        Each member may take `HOST_TIMEOUT_S`, or `share` of the timeout if that is longer. A standby does not forward
-        writes as a CockroachDB node does, so a member that is closed to the region is reached from its own.
+        Each member may take `HOST_TIMEOUT_S`, or the fraction `share` of `within` if that is longer. If clients in
+        `region` may not connect to a member, the connection starts in that member's own region. This is needed because,
+        unlike a CockroachDB node, a standby does not forward writes.
 
         Raises:
             SessionError: no member accepted before the timeout.

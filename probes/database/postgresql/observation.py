@@ -136,7 +136,10 @@ def read_health(database: PatroniClient) -> DatabaseFacts:
 
 
 def _readiness(member: PlannedMember, reply: HttpsResponse, settings: patroni.PatroniConfig) -> HealthResponse:
-    """Return a health response from a reply to /patroni, since /readiness also fails on a busy standby that lags."""
+    """Return a member's readiness, derived from its reply to GET /patroni.
+
+    Patroni's own /readiness endpoint is not used, because it also fails on a busy standby that lags.
+    """
     response = partial(HealthResponse, member.region, member.pod, patroni.MEMBER)
     try:
         status = patroni.parse_member_status(reply)
@@ -229,7 +232,7 @@ def _links(
 
 
 def _placement(nodes: Sequence[DatabaseNode]) -> tuple[Placement, ...]:
-    """Model the instance as one unit whose voters are the primary and the synchronous standbys."""
+    """Return one `Placement` for the whole database, whose voters are the primary and the synchronous standbys."""
     if not nodes:
         return ()
     voters = (NodeRole.PRIMARY, NodeRole.SYNCHRONOUS)

@@ -72,10 +72,10 @@ def read_report(session: SqlSession, pod: str, within: timedelta) -> MemberRepor
 
 
 def list_members(reports: Sequence[MemberReport]) -> tuple[PatroniMember, ...]:
-    """Return the members that have reported, with the roles that the primary gives them.
+    """Return the Patroni members that sent `reports`; a standby is synchronous if the primary says so.
 
     Raises:
-        DatabaseError: a member replicates but has not reported, so that it would be taken for dead.
+        DatabaseError: replication shows that a member is alive, but it sent no report and would be mistaken for dead.
     """
     primaries = [report for report in reports if report.member.role is NodeRole.PRIMARY]
     replicating = {name for primary in primaries for name in primary.status.senders}

@@ -43,7 +43,8 @@ def _is_manual(pool: KubeObject) -> bool:
 def read_pool(region: str, item: KubeObject, blocks: Sequence[IpamBlock] = ()) -> AddressPool | None:
     """Parse an IPPool and apply Calico's defaults; None for IPv6.
 
-    If the cluster's `blocks` are given, a manual pool that has none of them counts as disabled.
+    If the cluster's IPAM `blocks` are given, a pool that pods use only by annotation counts as disabled unless it
+    contains one of these blocks.
     """
     spec = item["spec"]
     if ":" in spec["cidr"]:

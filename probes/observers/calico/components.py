@@ -31,7 +31,7 @@ FOREIGN_DEVICE = re.compile(r"flannel[.-]|cni0$|cilium_|lxc|weave|kube-bridge$|a
 
 
 def observe_components(clusters: Clusters, probe_set: ProbeSet) -> Components:
-    """Read statuses and workloads from the API server, and interfaces from each node's probe pod, if any."""
+    """Read Calico's health and workloads from the API servers, and the nodes' interfaces through probe pods, if any."""
     components: list[Component] = []
     pools: dict[str, list[AddressPool]] = {}
     gaps: list[Gap] = []

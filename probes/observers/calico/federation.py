@@ -132,7 +132,10 @@ class _ClusterState:
 
 
 def observe_federation(clusters: Clusters, probe_set: ProbeSet) -> Federation:
-    """Read configurations, Typha logs and RBAC permissions, then probe each API server from the other regions."""
+    """Gather the facts on Calico's federation: RemoteClusterConfigurations, Typha logs and RBAC permissions.
+
+    Each API server is then probed from the other regions.
+    """
     plan = clusters.fleet.plan
     gaps: list[Gap] = []
     views = clusters.observe_regions(_observe, gaps, "federation")

@@ -71,7 +71,7 @@ def _filter_sets(clusters: Clusters) -> tuple[Rows[FilterSet], list[Gap]]:
 
 
 def read_sets(output: str) -> list[tuple[str, tuple[IPv4Network, ...]]]:
-    """Return (name, members) of Calico's IPv4 sets in any lines of the output of `ipset`, `nft` and `calico-node`.
+    """Return (name, members) of Calico's IPv4 IP sets, from the combined output of `ipset`, `nft` and `calico-node`.
 
     Raises:
         ValueError: an address or the JSON is malformed.

@@ -58,7 +58,10 @@ _TOO_LARGE = f"routes are not requested in a mesh of more than {MAX_NODES_FOR_RO
 
 
 def observe_node_statuses(clusters: Clusters) -> Routing:
-    """Read BGP sessions and routes via CalicoNodeStatus from reflectors, database nodes, failing nodes and a sample."""
+    """Read the BGP sessions and routes of selected nodes through temporary CalicoNodeStatus objects.
+
+    The nodes are route reflectors, those with database pods, those with failed probes, and a sample of the others.
+    """
     gaps: list[Gap] = []
     reader = _StatusReader(clusters.observe_regions(_prepare, gaps, WHAT))
     chosen: list[AgentPod] = []

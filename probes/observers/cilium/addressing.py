@@ -33,7 +33,7 @@ def observe_addressing(clusters: Clusters, _probe_set: ProbeSet) -> Addressing:
 
 
 def _require_block_size(region: RegionPlan, facts: Addressing) -> Addressing:
-    """Return the facts, or only gaps if the plan expects pod CIDRs where the VPC allocates single addresses."""
+    """Return `facts`, or only gaps if Cilium allocates single addresses while the plan expects pod CIDR blocks."""
     if region.allocates_per_pod or {block.cidr.num_addresses for block in facts.blocks} != {1}:
         return facts
     reason = "Cilium's IPAM mode allocates single addresses; set block_size: 32"

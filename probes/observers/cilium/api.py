@@ -47,9 +47,10 @@ _FRAME = re.compile(r"\x1e([^\n=][^\n]*)\n(.*?)\n\x1e=(\d+) ?(.*?)(?=\n\x1e|\Z)"
 
 @dataclass(frozen=True)
 class CliOutput:
-    """The exit code and output of a command in a Cilium pod. For a `Table`, stdout is in separately parsed `parts`.
+    """The exit code and output of a command in a Cilium pod.
 
-    A `confidential` text is neither logged nor quoted: redaction cannot find the credentials in a malformed file.
+    For a `Table` command, stdout is split into `parts`, which are parsed separately. If `confidential` is set, stdout
+    is neither logged nor quoted, because redaction cannot find the credentials in a malformed file.
     """
 
     exit_code: int
@@ -102,11 +103,12 @@ sed -e :join -e '$!N' -e 's/\n\(  [] }}]\)/{LINE_BREAK}\1/' -e 't join' -e P -e 
 
 @dataclass(frozen=True)
 class Table:
-    """A Cilium CLI command with large output, of which agents send only the rows that no other agent has sent.
+    """A Cilium CLI command with large output. Each Cilium agent sends only rows that no other agent has sent.
 
     Attributes:
-        rows: a shell pipeline that prints a line per row; by default per member of the CLI's indented JSON.
-        enclose: turns any of those rows into output that the command's parser accepts.
+        rows: a shell pipeline that turns the output into a line per row; by default, a row is a member of the CLI's
+            indented JSON.
+        enclose: wraps any subset of those lines so that the command's parser accepts them.
     """
 
     command: str
@@ -114,7 +116,10 @@ class Table:
     enclose: Callable[[str], str] = _enclose_json
 
     def restore(self, shared: SharedTable[str], known: str, output: CliOutput) -> CliOutput:
-        """Return `output` with the agent's full table in `parts`, completed from `shared`. Raises ExecFailed."""
+        """Return `output` with a Cilium agent's full table in `parts`. Raises ExecFailed.
+
+        The rows that the agent omitted, because their digests were in `known`, are taken from `shared`.
+        """
         if output.exit_code:
             return output
         buckets = shared.read(known, output.text, lambda rows: [self.enclose(rows)] if rows.strip() else [])

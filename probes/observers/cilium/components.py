@@ -102,7 +102,10 @@ def _image_version(agent: AgentPod) -> str:
 
 
 def configured_datapath(agent: AgentPod, config: dict[str, str]) -> Datapath:
-    """Return a node's datapath as set in cilium-config. Its agent may differ, as it reads that only at startup."""
+    """Return a node's datapath as set in cilium-config.
+
+    The running agent may use other settings, because it reads cilium-config only at startup.
+    """
     encapsulation = encapsulation_of(config)
     encryption = next((kind for kind in ("wireguard", "ipsec") if config.get(f"enable-{kind}") == "true"), "none")
     if encapsulation == "none":

@@ -18,7 +18,7 @@ DEFAULT_MAX_CLUSTERS = 255
 
 
 def observe_configuration(clusters: Clusters, _probe_set: ProbeSet) -> MeshConfiguration:
-    """Read the configured cluster name and id, and those of a running agent if they differ."""
+    """Read each cluster's name and id from cilium-config, plus those of a running Cilium agent if they differ."""
     may_exec = Capability.CNI_AGENTS in clusters.fleet.effective_capabilities
     return merge_regions(clusters, MeshConfiguration, partial(_observe, may_exec=may_exec), "cluster name and id")
 

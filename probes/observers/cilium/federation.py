@@ -265,9 +265,10 @@ def _add_agent_facts(facts: _AgentFacts, plan: Plan, agent: AgentPod, outputs: M
 
 
 def unsynced_clusters(cluster: Cluster, observer: ProbePod) -> set[str]:
-    """Return the remote clusters that are not ready or synchronized on the observer's node. Raises ProbeError.
+    """Return the remote clusters that are not ready or not synchronized on the node of the probe pod `observer`.
 
-    An agent without remote clusters yields a placeholder, so that it does not appear synchronized.
+    If its Cilium agent has no remote cluster, return {"all remote clusters"}, so that the agent does not appear
+    synchronized. Raises ProbeError.
     """
     status = query_agent(cluster, find_agent(cluster, observer.node), STATUS)["status"].read(parse_status)
     unsynced = {remote.name for remote in status.remotes if not (remote.ready and remote.synced is not False)}
@@ -316,9 +317,10 @@ def count_identities(
 def missing_identities(
     plan: Plan, first: Listings, list_again: Callable[[], Listings], is_needed: IsNeeded = lambda *_: True
 ) -> Missing:
-    """Return the identities that each agent persistently lacks; no entry if it or the owning cluster is unreadable.
+    """Return the security identities that each Cilium agent still lacks after the convergence budget.
 
-    `is_needed` is asked only about the namespaces of identities that an agent of another cluster lacks.
+    There is no entry if the agent, or the cluster that allocated the identities, could not be read. `is_needed` is
+    called only for the namespaces of identities that an agent of another cluster lacks.
     """
     missing = _compare(plan, first, is_needed)
 
@@ -336,7 +338,10 @@ def missing_identities(
 
 
 def _compare(plan: Plan, listings: Listings, is_needed: IsNeeded) -> Missing:
-    """Return, by agent and cluster, the identities that it lacks but at least half of that cluster's agents list."""
+    """Return the identities that each Cilium agent lacks, by agent and by the cluster that allocated them.
+
+    An identity counts only if at least half of the allocating cluster's own agents list it.
+    """
     missing: Missing = {}
     for region in plan.regions:
         cluster = mesh_name(region)

@@ -71,7 +71,7 @@ def observe_forwarding(clusters: Clusters, probe_set: ProbeSet) -> Forwarding:
 
 
 def tunnelled_prefixes(cluster: Cluster, observer: ProbePod, plan: Plan) -> set[IPv4Network]:
-    """Return the prefixes that have a tunnel endpoint on the observer's node. Raises ProbeError."""
+    """Return the prefixes that have a tunnel endpoint on the node of the probe pod `observer`. Raises ProbeError."""
     return set(read_tunnels(plan, query_agent(cluster, find_agent(cluster, observer.node), map_commands(plan))))
 
 
@@ -120,7 +120,10 @@ def known_lengths(nodes: Iterable[ListedNode]) -> dict[IPv4Address, int]:
 
 
 def planned_length(plan: Plan, address: IPv4Address) -> int:
-    """Return the planned `block_size` for a stale block without a node, by its address; 32 outside all pod CIDRs."""
+    """Return the planned `block_size` of the region whose pod CIDRs contain `address`; 32 if there is none.
+
+    This serves as the prefix length of a stale IPAM block that no node owns.
+    """
     return next((region.block_size for region in plan.regions if covers(region.pod_cidrs, address)), 32)
 
 
@@ -155,7 +158,10 @@ def effective_routes(
 
 
 def is_routed_by_bpf(route: FibRoute) -> bool:
-    """Return whether a route passes a remote CIDR to `cilium_host`. The local pod CIDR contains the gateway."""
+    """Return whether a route passes a remote CIDR to `cilium_host`, where BPF routes it.
+
+    The route for the node's own pod CIDR does not count. It is recognized by a gateway inside its prefix.
+    """
     return any(
         device == HOST_DEVICE and gateway is not None and gateway not in route.prefix
         for gateway, device in route.gateways

@@ -41,7 +41,10 @@ _STARTING = HealthReport((), timedelta(minutes=1))
 
 @dataclass(frozen=True)
 class HealthSample:
-    """An agent's cilium-health report, with the time at which it was `read` and that of its first one (`since`)."""
+    """A Cilium agent's cilium-health report.
+
+    `read` is when this report was read, and `since` is when the first report of that agent was read.
+    """
 
     report: HealthReport
     read: datetime

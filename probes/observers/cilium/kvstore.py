@@ -74,7 +74,10 @@ class KvstoreFacts:
 
 @dataclass(frozen=True)
 class _Target:
-    """The kvstore of `region` as configured in another cluster, which also counts its entries if `counted` is set."""
+    """The kvstore of `region`, as configured in another cluster that connects to it.
+
+    `counted` says whether the test from that cluster also counts the kvstore's entries.
+    """
 
     region: str
     setting: KvstoreConfig
@@ -103,7 +106,10 @@ def observe_kvstores(
 
 
 def _may_be_busy(endpoints: KvstoreFacts, access: KvstoreFacts) -> bool:
-    """Return whether to retry the kvstore tests: a read got no answer, all endpoints are open, and no write passed."""
+    """Return whether to retry the kvstore tests, because a kvstore may only have been busy.
+
+    That is so if a read got no answer although all endpoints accept connections, and no write was allowed.
+    """
     reachable = {probe.outcome for probe in endpoints.connects} == {ProbeOutcome.OPEN}
     unanswered = any(trial.allowed is None and trial.access is AccessKind.READ for trial in access.trials)
     has_written = any(trial.allowed and trial.access is AccessKind.WRITE for trial in access.trials)  # a violation
@@ -111,7 +117,10 @@ def _may_be_busy(endpoints: KvstoreFacts, access: KvstoreFacts) -> bool:
 
 
 def _targets(plan: Plan, settings: Sequence[KvstoreConfig]) -> dict[str, list[_Target]]:
-    """Group the kvstores by connecting region. Only the first region counts a kvstore's entries."""
+    """Group the remote kvstores by the region that connects to them.
+
+    Each kvstore is marked `counted` for only the first such region, so that its entries are counted once.
+    """
     targets: dict[str, list[_Target]] = {}
     counted: set[str] = set()
     for setting in settings:
@@ -146,7 +155,10 @@ def _test_access(
     key = TEST_KEY_PREFIX + secrets.token_hex(8)
 
     def query(cluster: Cluster, region: str) -> list[dict[str, CliOutput]]:
-        """Test a region's access with two execs: one reads from all kvstores, and one tests those that responded."""
+        """Test a region's access to the remote kvstores with two execs in a Cilium agent.
+
+        The first reads from every kvstore. The second tries to write to, and may list, those that responded.
+        """
         agent, settings = agents[region], [target.setting for target in targets[region]]
         reads = [{"read": read_command(setting)} if setting.file else {} for setting in settings]
         outputs = query_kvstores(cluster, agent, settings, reads)

@@ -29,9 +29,10 @@ def is_global(cluster: Cluster, namespace: str) -> bool:
 
 
 def _is_global_by_default(cluster: Cluster) -> bool:
-    """Return whether a cluster exports namespaces by default: by clustermesh-apiserver's flag, or cilium-config.
+    """Return whether a cluster exports namespaces to Cluster Mesh by default.
 
-    Some charts fill the flag from cilium-config, but that of 1.19.4 does not.
+    clustermesh-apiserver's flag decides if it has a literal value, and otherwise cilium-config. Some Helm charts fill
+    the flag from cilium-config, but the chart of Cilium 1.19.4 does not.
     """
     containers = (container for pod in cilium_pods(cluster, SELECTOR) for container in pod["spec"]["containers"])
     values = (container_setting(container, GLOBAL_BY_DEFAULT, "CILIUM_") for container in containers)

@@ -261,13 +261,14 @@ def troubleshoot(
     """Open a new connection to each remote kvstore, and return the reports by cluster name.
 
     A failure counts only if a longer attempt fails too, because the default timeout is short for a busy node.
-    The timeout of a read cannot be raised, and the run's other probes can keep a node too busy for it. That
-    error is therefore reported only if it lasts for `BUSY_PERIOD`.
+    The timeout of a kvstore read cannot be raised, and the run's other probes can keep a node too busy to meet it.
+    A read timeout is therefore reported only if it recurs throughout `BUSY_PERIOD`.
 
     Args:
         clusters: the run's clients. Cancelling them ends the retries.
-        run: runs a `troubleshoot` command that may take the given time, with the given option.
-        remotes: the clusters that it must report on. Without a shell, nothing else marks the end of the output.
+        run: runs Cilium's `troubleshoot` command, given the time that it may take and its `--timeout` option.
+        remotes: the clusters that the command must report on. It runs without a shell, so only their reports show
+            that the output is complete.
 
     Raises:
         ProbeError: the command failed, or its output is unrecognized or incomplete.
@@ -306,7 +307,10 @@ def troubleshoot(
 
 
 def _conclusive_report(reports: Iterable[TroubleshootReport]) -> TroubleshootReport | None:
-    """Return a success or else the second failure, not counting read timeouts; None if there is neither."""
+    """Return the report that decides repeated attempts on one kvstore: a success, or else the second failure.
+
+    Read timeouts are ignored. Return None if no report decides yet.
+    """
     counted = [report for report in reports if not is_read_timeout(report.error)]
     return next((report for index, report in enumerate(counted) if index > 0 or not report.error), None)
 
@@ -350,8 +354,8 @@ def _certificates(text: str) -> list[Certificate]:
 def _etcd_config(fact: RemoteClusterConfig, reached: IPv4Address | None, certificate: str) -> str:
     """Build an etcd client configuration with an IP endpoint, because the agent's pod cannot resolve the host name.
 
-    This rules out server verification here; the TLS probes verify the certificate instead. There is only one
-    endpoint: each clustermesh-apiserver replica has its own etcd, which does not know the leases of the others.
+    With an IP endpoint the client cannot verify the server, so the TLS probes verify its certificate instead. There is
+    only one endpoint, because each clustermesh-apiserver replica has its own etcd, which lacks the others' leases.
     """
     host = reached if reached in fact.addresses else next(iter(fact.addresses), fact.host)
     file = f"{CONFIG_DIR}/{certificate}"

@@ -107,7 +107,7 @@ class _Clients:
     gaps: list[Gap] = field(default_factory=list)
 
     def run(self, pods: Sequence[ProbePod]) -> None:
-        """Connect from `pods` to the global Service until every cluster has served each, or the time budget ends.
+        """Connect to the global Service until each of `pods` has reached every cluster, or the time budget ends.
 
         The convergence budget starts only once the nodes have programmed the Service.
         """
@@ -156,7 +156,10 @@ def _probe_kvstores(
 def _served_certificates(
     clusters: Clusters, pods: Sequence[ProbePod], ports: Mapping[str, int]
 ) -> tuple[DatastoreCertificate, ...]:
-    """Fetch the kvstores' certificates from a pod in each region. Pods need not reach them, so a failure is no gap."""
+    """Fetch the kvstores' TLS certificates from one pod in each region.
+
+    A failure is not a gap, because pods are not required to reach the kvstores.
+    """
     plan = clusters.fleet.plan
     regions = regions_by_mesh_name(plan)
 

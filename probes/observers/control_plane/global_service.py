@@ -136,9 +136,9 @@ def probe_global_service(
     sources: Iterable[ProbePod],
     remotes: Collection[RemoteCluster],
 ) -> tuple[list[LoadBalancingTrial], list[Gap]]:
-    """Connect to the test Service from the first of `sources` in each region.
+    """Connect to the test Service from the first of `sources` in each region, and return the trials and gaps.
 
-    Each source first waits for the backends of those `remotes` that are ready on its node.
+    Each source first waits until its node knows the backends in the remote clusters that `remotes` shows as ready.
     """
     plan = clusters.fleet.plan
     names = {region: mesh_name(plan.region(region)) for region in service.objects}

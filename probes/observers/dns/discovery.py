@@ -70,7 +70,10 @@ class ClusterDns:
 
     @property
     def endpoint(self) -> IPv4Address | None:
-        """The IP of a Ready DNS pod, for `endpoint_name`, or None. kube-dns has none: it names endpoints by a hash."""
+        """The IP of a Ready DNS pod, to pass to `endpoint_name`, or None.
+
+        It is None with kube-dns, which names endpoints by a hash instead of by their IP.
+        """
         return next(
             filter(None, (ipv4_of(pod) for pod in self.pods if is_ready(pod) and not kube_dns_domain(pod))), None
         )

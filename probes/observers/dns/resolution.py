@@ -222,7 +222,10 @@ def observe_dns(clusters: Clusters, probe_set: ProbeSet) -> Dns:
 
 
 def _regions_without_servers(plan: Plan, by_region: Mapping[str, DnsObjects]) -> set[str]:
-    """Return the regions, except Cloud DNS ones, with no Ready DNS pod. Their queries are sent once, not sampled."""
+    """Return the regions that have no Ready DNS pod, except those that use Cloud DNS.
+
+    DNS queries for these regions are sent once, and are not repeated to measure a failure rate.
+    """
     down = (region for region, objects in by_region.items() if objects.has_no_endpoints)
     return {region for region in down if not plan.region(region).uses_cloud_dns}
 
@@ -340,7 +343,10 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
 def _address_owners(
     plan: Plan, region: str, pods: Iterable[KubeObject], services: Iterable[KubeObject]
 ) -> Iterator[AddressOwner]:
-    """Yield the terminating pods and non-members in the database's namespace, whose IPs may be in DNS records."""
+    """Yield the pods in the database's namespace that are terminating or are not database pods.
+
+    Their IPs may appear in the database's DNS records.
+    """
     database = database_of(plan)
     headless = [service for service in services if service["metadata"]["name"] == database.service_in(region)]
     for pod in pods:
@@ -531,8 +537,9 @@ def query_with_retry(
 ) -> list[DnsResponse]:
     """Send queries, and repeat those that time out, respond late or return SERVFAIL.
 
-    The control of a repetition is the first query, which the cluster's own DNS answers without an upstream. While the
-    control is late, the repetition is discarded and taken again. So is a late response, twice: load only adds delay.
+    Each repetition also sends the first query as a control: the cluster's own DNS answers it without an upstream. If
+    the control is late, the queries that still fail are repeated again. A response that is late despite a timely
+    control is repeated up to twice more, because load can only add delay.
 
     Args:
         send: sends a batch of queries.
@@ -610,7 +617,11 @@ def build_queries(
 def service_paths(
     plan: Plan, by_region: Mapping[str, DnsObjects], nodes: Sequence[tuple[str, str]]
 ) -> Iterator[ServicePath]:
-    """Yield DNS paths to sample: each node to its resolver, two nodes to each DNS pod, its node to each upstream."""
+    """Yield the paths on which to send repeated DNS queries.
+
+    They lead from each node to its resolver, from two nodes to each DNS pod, and from the node of each DNS pod to each
+    upstream server.
+    """
     facts = merge_objects(by_region)
     for region, objects in by_region.items():
         client, sources = plan.region(region), [node for node in nodes if node[0] == region]
@@ -647,7 +658,10 @@ def service_paths(
 def _query_paths(
     by_region: Mapping[str, DnsObjects], source: NodeKey, zone: str, servers: Sequence[NodeKey] = ()
 ) -> NodePaths:
-    """Return the node pairs that a query may cross: `source` to local DNS servers, and those to the ones of `zone`."""
+    """Return the node pairs that a query from the node `source` may cross.
+
+    A query goes to a local DNS server, and from there to a DNS server in the region `zone`, if that is remote.
+    """
     local = servers or _server_nodes(by_region, source[0])
     remote = _server_nodes(by_region, zone) if zone != source[0] else []
     return frozenset((*product([source], local), *product(local, remote)))
@@ -793,7 +807,7 @@ def _resolve_in_database_pods(
 
 
 def read_dns_spec(pod: KubeObject) -> PodDnsSpec:
-    """Return what a pod's spec says of its name and resolver."""
+    """Return the hostname, subdomain, effective DNS policy and search domains from a pod's spec."""
     spec = pod["spec"]
     policy = spec.get("dnsPolicy", "ClusterFirst")
     if spec.get("hostNetwork") and policy == "ClusterFirst":

@@ -51,10 +51,11 @@ def query_database(
     read: Callable[[DatabaseAdapter], Database],
     find_silent: Callable[[Tunnels], frozenset[Endpoint]],
 ) -> Database:
-    """Return the database facts that `read` collects through probe pods or, without a login, those of the HTTP port.
+    """Return the database facts that `read` collects through tunnels in the probe pods.
 
-    Results from a failing tunnel are discarded, because its errors would be attributed to the database. The endpoints
-    that `find_silent` returns are not waited for.
+    Without a database login, the facts come from the HTTP port instead. Results from a failing tunnel are discarded,
+    because its errors would be attributed to the database. `find_silent` returns the database endpoints that do not
+    respond, so that no time is spent waiting for them.
 
     Raises:
         ProbeError: a tunnel failed in every attempt.
@@ -97,10 +98,10 @@ def without_clients(facts: Database, region: str, error: Exception) -> Database:
 
 
 def check_own_throughput(clusters: Clusters, probe_set: ProbeSet, row: CrossRegionRead) -> CrossRegionRead:
-    """Return a large row's result, marking its control as failed if the runner's own link to the pods is too slow.
+    """Return the result of reading a large row across regions, with a failed control if the runner's link is slow.
 
-    Only a row that failed twice is checked, by echoing as many bytes through the client pods of its two regions.
-    The row also travels between the runner and those pods, which is not the network under test.
+    The row also travels between the runner and the client pods, which is not the network under test. If the read failed
+    twice, that link is timed by echoing the row's size in bytes through the client pods of both regions.
     """
     if row.seen is not None or row.repetition is None or row.repetition.control_failure:
         return row

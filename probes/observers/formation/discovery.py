@@ -27,7 +27,8 @@ from meshproof.model.plan import DatabasePlan, Engine
 def discover_databases(cluster: Cluster) -> Iterator[DatabasePlan]:
     """Yield a single-region plan for each CockroachDB or Patroni database found in the cluster. Raises ApiError.
 
-    There is one per governing Service. Settings not found keep defaults. Secrets are not read; sizes stay undeclared.
+    Each governing (usually headless) Service counts as one database. Settings that are not found keep their defaults.
+    Secrets are not read, and no expected sizes are declared.
     """
     services, pods = cluster.items("/api/v1/services"), cluster.items("/api/v1/pods")
     subdomains = {(pod["metadata"]["namespace"], pod["spec"].get("subdomain")) for pod in pods}

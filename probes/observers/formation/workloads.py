@@ -123,7 +123,7 @@ def _http_path(probe: KubeObject | None) -> str:
 
 
 def read_pods(cluster: Cluster, database: DatabasePlan) -> tuple[DatabasePod, ...]:
-    """Read a cluster's database pods, without the environment variables of their join list. Raises ApiError."""
+    """Read a cluster's database pods, without resolving the environment variables in `--join`. Raises ApiError."""
     return tuple(pod for pod, _ in read_pods_with_objects(cluster, database))
 
 

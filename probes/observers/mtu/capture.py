@@ -162,7 +162,10 @@ def header_filter(sockets: Sequence[tuple[IPv4Address, range]]) -> BpfProgram:
 def _match_sockets(
     code: _Assembler, sockets: Sequence[tuple[IPv4Address, range]], *, matched: str, otherwise: str
 ) -> None:
-    """Jump to `matched` if the IP packet at X is from or to one of the sockets. `otherwise` labels what follows."""
+    """Emit BPF that jumps to `matched` if the IP packet at offset X is from or to one of the (address, ports).
+
+    Other packets continue after this code, at a new label named `otherwise`.
+    """
     code.emit(_LOAD_BYTE_AT_X, 0)
     code.emit(_IF_EQUAL, 0x45, false=otherwise)
     code.emit(_LOAD_HALF_AT_X, 6)

@@ -239,7 +239,7 @@ class _EncapsulationObserver:
         ]
 
     def _filters(self, *, at_router: bool) -> tuple[BpfProgram, BpfProgram]:
-        """Return the filters for the packets to capture, and for those of which only the destination is kept."""
+        """Return two BPF filters: one for packets to capture, and one for packets whose destination alone is kept."""
         ports = (pod.udp_port for pod in self.pods.values())
         # A router would capture the crafted packets of all nodes, and none is needed there.
         return capture_filter(self.clusters.fleet.plan.pod_cidrs, ports, crafted=not at_router), ()
@@ -274,7 +274,7 @@ class _EncapsulationObserver:
     def _captures_by_probe(
         self, pairs: Sequence[MarkedProbe], first_round: AgentResponses, captured: Mapping[AgentHost, _RawCapture]
     ) -> Iterable[Capture]:
-        """Yield each probe's captures from both nodes and the routers of both regions."""
+        """Yield a `Capture` of each probe at its source and target nodes, and at the routers of their regions."""
         hosts = {(host.region, host.node): host for host in self.hosts}
         routers = {router.region: router for router in self.routers}
         marks = {pair.mark for pair in pairs}
@@ -323,7 +323,10 @@ class _EncapsulationObserver:
             yield pair, ProbeOutcome(column(result["batches"][0], "outcome")[pair.number])
 
     def _leaked_packets(self, raw: _RawCapture, marks: set[bytes]) -> list[tuple[float, bytes]]:
-        """Return one unmarked packet with an outer pod address per (protocol, source, destination)."""
+        """Return captured packets that are not probes but have a pod address in their outer IP header.
+
+        At most one is returned per (protocol, source, destination).
+        """
         pod_cidrs = self.clusters.fleet.plan.pod_cidrs
         by_flow: dict[bytes, tuple[float, bytes]] = {}
         for seconds, data in raw.packets:
@@ -413,7 +416,10 @@ class _EncapsulationObserver:
         return operations
 
     def _inner_source(self, injection: Injection) -> ProbePod:
-        """Return the pod whose address is a crafted packet's inner source: the sending node's, or else a remote one."""
+        """Return the pod whose address to use as the inner source of a crafted packet.
+
+        It is the sending node's probe pod or, if the sender is no node, preferably a pod outside the target's region.
+        """
         if isinstance(injection.sender, ProbePod):
             return self.pods[injection.sender.region, injection.sender.node]
         return next((pod for pod in self.pods.values() if pod.region != injection.host.region), injection.pod)
@@ -441,7 +447,7 @@ class _EncapsulationObserver:
         return send_errors
 
     def _arrivals(self, injections: Sequence[Injection]) -> dict[ProbePod, set[str] | None]:
-        """Return the marks that each pod received, or None if it could not be queried."""
+        """Return, by pod, the payload markers of the crafted packets it received; None if its query failed."""
         expected = dict.fromkeys(self.pods.values(), 0)
         for injection in injections:
             expected[injection.pod] += 1
@@ -567,7 +573,10 @@ class _EncryptionObserver(_EncapsulationObserver):
 
 @dataclass(frozen=True)
 class _RawCapture:
-    """One host's capture: the interface per remote region, timestamped packets and the marks of crafted packets."""
+    """One host's packet capture: the interface to each remote region, and (time, packet) pairs.
+
+    `marks` holds the payload markers that identify the crafted packets that were seen.
+    """
 
     interfaces: Mapping[str, str]
     packets: Sequence[tuple[float, bytes]]
@@ -600,7 +609,7 @@ def choose_pairs(pods: Sequence[ProbePod]) -> list[MarkedProbe]:
 
 
 def split_crafted(token: str, packets: Iterable[tuple[float, bytes]]) -> tuple[list[tuple[float, bytes]], set[bytes]]:
-    """Split (time, packet) pairs into the packets that were not crafted and the marks of those that were."""
+    """Split (time, packet) pairs into the ordinary packets, and the payload markers of the crafted packets."""
     pattern = re.compile(re.escape(MARK_PREFIX + token.encode("ascii")) + rb"\.\w+\.-?\d+")
     others, marks = [], set()
     for seconds, data in packets:

@@ -50,7 +50,10 @@ STALL_MARGIN = 1.25
 
 @dataclass(frozen=True)
 class TransferSpec:
-    """The pods of a planned bulk TCP transfer. With `is_short` it sends less, and so cannot rule out a fault."""
+    """The source and target pods of a planned bulk TCP transfer.
+
+    With `is_short`, fewer bytes are sent, so a successful transfer does not rule out a fault.
+    """
 
     source: ProbePod
     target: ProbePod

@@ -78,10 +78,10 @@ def probe_node_ports(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
 
 
 def _await_services(clusters: Clusters, probe: Callable[[], TrialBatch], *, or_open: bool = False) -> TrialBatch:
-    """Repeat `probe` until no flow is refused or, with `or_open`, one passes. Return the last batch of trials.
+    """Repeat `probe` until no flow is refused or, with `or_open`, any flow passes. Return the last batch of trials.
 
-    A node refuses the NodePort of a new Service until it has its rules. Some filters refuse too, so a timeout is not
-    an error.
+    A node refuses connections to a new NodePort until it has programmed the Service. Some packet filters refuse
+    connections too, so running out of time is not an error.
     """
 
     def is_final(batch: TrialBatch) -> bool:
@@ -136,9 +136,9 @@ def _reachability_control(matrix: FlowMatrix, source: Peer, node: Peer) -> FlowS
 
 
 def _local_controls(matrix: FlowMatrix, target: Peer, node: Peer) -> Iterator[FlowSpec]:
-    """Yield allowed flows from a probe pod to the target's NodePorts, if both pods are on `node`.
+    """Yield allowed control flows from a probe pod to the target's NodePorts, if both pods are on `node`.
 
-    Other nodes apply SNAT, so policy denies even declared clients through them.
+    Other nodes apply SNAT to NodePort traffic, so policy would deny even a declared client that connects through them.
     """
     for client in matrix.probes_near(target)[:1]:
         if node.shares_node(target) and node.shares_node(client):
@@ -176,9 +176,9 @@ def probe_spoofing(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
 
 
 def _spoof_cases(matrix: FlowMatrix) -> Iterator[_SpoofCase]:
-    """Yield a spoofing test per region, in which a pod without a role sends to a probe pod as a database test pod.
+    """Yield a spoofing test per region: a pod without a role sends to a probe pod from a database test pod's IP.
 
-    The impersonated pod is preferably remote. It is a test pod, so that no packet has the address of a real one.
+    The impersonated pod is preferably remote. It is a test pod, so that no packet has a real database pod's address.
     """
     victims = matrix.select(PeerKind.ROLE, DATABASE)
     for sender in one_per_region(matrix.no_role()):

@@ -56,7 +56,8 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
 def observe_enforcement(clusters: Clusters, probe_set: ProbeSet) -> Enforcement:
     """Probe which flows network policy allows and denies, creating temporary test pods where they are needed.
 
-    Only the matrix and the scans are bulk traffic. Other observers can measure while pods start or change labels.
+    Only the flow probes and port scans count as bulk traffic, so other observers can take measurements while test pods
+    start or are relabelled.
 
     Raises:
         ProbeError: no test pod started.

@@ -82,9 +82,10 @@ def _further_probe_pods(clusters: Clusters, probe_set: ProbeSet, matrix: FlowMat
 def _with_real_pods_as_test_pods(
     clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix, predictor: PolicyPredictor
 ) -> FlowMatrix:
-    """Return the matrix with one real pod per role and region in place of a test pod, if probes show it acts as one.
+    """Return the matrix with one real pod per role and region in place of a test pod, where a real pod is suitable.
 
-    One with a policy of its own, a proxy or a sandbox would hide or fake the results at the database's end.
+    A pod is suitable if its own policies and trial connections show that nothing filters its traffic. A restrictive
+    policy, a proxy or a sandbox on that pod would distort the test of the database's policy.
     """
     candidates = [pod for pod in _candidates(probe_set, matrix) if _is_open(matrix, predictor, pod)]
     expected = {pod: dict(_expected_outcomes(matrix, pod)) for pod in candidates}
@@ -126,7 +127,7 @@ def _is_open(matrix: FlowMatrix, predictor: PolicyPredictor, pod: Peer) -> bool:
 
 
 def _expected_outcomes(matrix: FlowMatrix, pod: Peer) -> Iterator[tuple[FlowSpec, ProbeOutcome]]:
-    """Yield connections between a pod and the probe pods, with their outcomes if nothing is in between."""
+    """Yield connections between a pod and the probe pods, each with its outcome if no filter or proxy interferes."""
     for probe in one_per_region(matrix.probes()):
         yield pod.flow_to(probe, "connect", probe.any_tcp_port), ProbeOutcome.OPEN
         yield pod.flow_to(probe, "connect", CLOSED_PORT), ProbeOutcome.REFUSED

@@ -150,7 +150,8 @@ def probe_flows(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Se
 def is_on_dead_path(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> bool:
     """Return whether a flow from a test or probe pod uses a pair of nodes already known not to reach each other.
 
-    It is False for flows to nodes or through NodePorts, and from real pods: a firewall may admit only the database.
+    It is False for flows to nodes, through NodePorts or from real pods. These may pass where probe pods fail, for
+    example if a firewall admits only database traffic.
     """
     source, target = endpoints[flow.source].participant, endpoints[flow.target].participant
     if source.kind not in (PeerKind.ROLE, PeerKind.NO_ROLE) or target.kind is PeerKind.NODE or flow.via:

@@ -109,9 +109,9 @@ def probe_pod_sources(clusters: Clusters, matrix: FlowMatrix, predictor: PolicyP
 
 
 def _sending_to_undeclared_port(clusters: Clusters, matrix: FlowMatrix, sources: Iterable[Peer]) -> set[int]:
-    """Return the indexes of the sources that reach another probe pod on an undeclared port.
+    """Return the indexes of the sources that reach another probe pod on a port that no flow declares.
 
-    A client's control uses a declared port, and a filter that the predictor does not know may allow only those.
+    A client's positive control uses a declared port, so it would miss an unknown filter that blocks all other ports.
     """
     flows = [
         source.flow_to(peer, "tcp", undeclared_port(matrix.policy))
@@ -125,7 +125,7 @@ def _sending_to_undeclared_port(clusters: Clusters, matrix: FlowMatrix, sources:
 def no_role_sources(matrix: FlowMatrix) -> dict[int, int]:
     """Map each real database pod's index to that of a pod without a role that scans it, preferably on its node.
 
-    A region without such a pod has a gap for its test pod already.
+    Database pods in a region with no such scanner are omitted: the missing test pod is already recorded as a gap.
     """
     sources = {}
     for target in matrix.select(PeerKind.MEMBER, DATABASE):

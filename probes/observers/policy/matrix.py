@@ -39,7 +39,7 @@ class Peer:
         return next((port for protocol, port in self.participant.listening if protocol == "TCP"), 0)
 
     def tcp_kind(self, port: int) -> str:
-        """Return the probe kind for a TCP port of the peer: only a test listener sends a greeting."""
+        """Return the probe kind for a TCP port: "tcp" if a test listener sends a greeting there, else "connect"."""
         return "tcp" if ("TCP", port) in self.participant.listening else "connect"
 
     def shares_node(self, other: Peer) -> bool:
@@ -116,9 +116,9 @@ class FlowMatrix:
         ]
 
     def senders(self, role: str, region: str | None = None) -> list[Peer]:
-        """Return the pods that send for a role: in each region its real pods if they can, and otherwise test pods.
+        """Return the pods that send probes for a role: in each region its real pods if they can, else test pods.
 
-        The run's own clients always send, because the database checks depend on them.
+        meshproof's own client pods are always included in the client role, because the database checks depend on them.
         """
         real = [pod for pod in self.select(PeerKind.MEMBER, role, region) if pod.endpoint.pod]
         covered = set() if role == CLIENT else {pod.region for pod in real}
@@ -140,7 +140,10 @@ class FlowMatrix:
         return sorted(regional, key=lambda probe: not probe.shares_node(peer))
 
     def flows(self) -> list[FlowSpec]:
-        """Return all flows to probe, without duplicates. Only the declared ones are probed between all pairs."""
+        """Return all flows to probe, without duplicates.
+
+        Declared flows are probed between all pairs of pods, and undeclared flows only between a sample of pairs.
+        """
         senders = self.senders(DATABASE)
         only_targets = [pod for pod in self.select(PeerKind.MEMBER, DATABASE) if pod not in senders]
         database = senders + only_targets
@@ -175,7 +178,8 @@ class FlowMatrix:
     def port_flows(self, source: Peer, target: Peer) -> Iterator[FlowSpec]:
         """Yield a flow to each listener of the target, and an ICMP echo.
 
-        A real pod is probed on the same ports without listeners: a closed port responds if the packet was not filtered.
+        A real pod is probed on the test ports even if nothing listens there: a reply from a closed port also shows that
+        the packet was not filtered.
         """
         if source == target:
             return
@@ -209,7 +213,8 @@ class FlowMatrix:
     def _to_test_pods(self, source: Peer, role: str) -> Iterator[FlowSpec]:
         """Yield the undeclared TCP flows to the test pods of a role.
 
-        A rule that names the role's namespace does not match them, so declared flows are neither probes nor controls.
+        Declared flows to these pods are neither probed nor used as controls, because a rule that selects the role by
+        its namespace does not match the test pods.
         """
         for target in self.select(PeerKind.ROLE, role):
             open_ports = self.allowed_ports(source, target)
@@ -219,7 +224,10 @@ class FlowMatrix:
                     yield source.flow_to(target, "tcp", port, controls=controls)
 
     def _to_real_pods(self, source: Peer, role: str) -> Iterator[FlowSpec]:
-        """Yield TCP flows to a role's real pods: to its declared ports, and to more if a pod replaces a test pod."""
+        """Yield TCP flows to the declared ports of a role's real pods.
+
+        A real pod that replaces a test pod also gets a flow to each other port in `ports_to_probe`.
+        """
         pods = self.select(PeerKind.MEMBER, role)
         ports = sorted(self._declared_ports(role))
         for target, port in product(pods, ports):
@@ -290,7 +298,10 @@ class FlowMatrix:
         return tuple(filter(None, (self._source_control(source, target), allowed))) if allowed else ()
 
     def _source_control(self, source: Peer, target: Peer) -> FlowSpec | None:
-        """Return a control flow from `source`: to a probe pod or, if it may have an egress policy, a declared one."""
+        """Return a flow that must pass to show that `source` can send, or None if there is none.
+
+        It goes to a probe pod, or is a declared flow to the database if an egress policy may restrict `source`.
+        """
         pod = source.endpoint.pod
         may_be_restricted = pod and (pod.workload or pod.client_only)
         if may_be_restricted and (declared := self._first_allowed([source], self.select(PeerKind.MEMBER, DATABASE))):
@@ -334,7 +345,7 @@ class FlowMatrix:
 
 
 def nodes_with_sctp(participants: Iterable[Participant]) -> set[NodeKey]:
-    """Return the nodes on which an SCTP listener has started. The agent loads no kernel module for one."""
+    """Return the nodes on which an SCTP listener has started. The agent does not load the SCTP kernel module."""
     return {
         (participant.region, participant.node) for participant in participants if "SCTP" in dict(participant.listening)
     }

@@ -277,7 +277,10 @@ def _cilium_settings(cluster: Cluster, containers: list[KubeObject]) -> Iterator
 
 
 def _overrides(containers: list[KubeObject], prefix: str, keys: tuple[str, ...]) -> Iterator[tuple[str, str]]:
-    """Yield the settings `keys` in the CNI agents' arguments and environment variables, which take precedence."""
+    """Yield (setting, value) for each of `keys` that the CNI agents' arguments or environment variables set.
+
+    These values take precedence over the CNI's other configuration.
+    """
     for container in containers:
         for key in keys:
             if value := container_setting(container, key, prefix):

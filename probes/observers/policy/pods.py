@@ -247,8 +247,8 @@ def roles_with_test_pods(policy: PolicyPlan) -> list[str]:
 def plan_test_pods(fleet: Fleet, probe_set: ProbeSet, region: str, needs: RegionNeeds) -> list[PolicyPod]:
     """Define the test pods of a region, on two nodes that have probe pods; none if there is no such node.
 
-    The pod without a role shares its node with the database test pod whose NodePort it probes. A firewall may close the
-    NodePorts of other nodes, and it is the target's own node that policy always admits.
+    The pod without a role runs on the same node as the database test pod whose NodePort it probes. There are two
+    reasons: a firewall may close the NodePorts of other nodes, and policy always admits traffic from a pod's own node.
     """
     policy, nodes = intent_of(fleet.plan), pick_nodes(probe_set, region)
     if not nodes:

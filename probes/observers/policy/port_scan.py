@@ -121,7 +121,11 @@ def kept_scans(batch: ScanBatch) -> list[PortScan]:
 
 
 def is_conclusive(sweep: PortScan, budget: ScanBudget) -> bool:
-    """Return whether a port scan is final: no failed control, loss or undecided port, and no wider scan to expect."""
+    """Return whether a port scan needs no repetition.
+
+    Its control must not have failed, it must have no packet loss or undecided port, and it must not have been limited
+    to a sample of ports by a budget that a retry could raise.
+    """
     narrowed = sweep.limited_by and not budget.is_known
     return sweep.control is not False and not (sweep.undecided or sweep.lossy or narrowed)
 

@@ -54,7 +54,10 @@ _DNS_PORTS = ((Protocol.UDP, DNS_PORT), (Protocol.TCP, DNS_PORT))
 
 @dataclass(frozen=True)
 class _Need:
-    """Probe traffic that policy must allow in one direction. Denying an `essential` one makes the mesh look broken."""
+    """A probe flow that policy must allow in one direction.
+
+    If an `essential` flow is denied, a healthy mesh appears to be broken.
+    """
 
     flow: Flow
     direction: Direction
@@ -129,10 +132,10 @@ class ProbeTraffic:
 
     @cached_property
     def client_obstacles(self) -> dict[str, Obstacle]:
-        """By region, the policy that keeps the run's client pods from the database; empty unless all regions do so.
+        """By region, the policy that denies meshproof's client pods access to the database.
 
-        If only some regions deny them, a policy is at fault. The obstacles are fatal if the client role names no
-        namespace, and the client pods are denied only because they run in the probe namespace.
+        It is empty unless all regions deny access: a denial in only some regions is a real policy fault. An obstacle is
+        fatal if the client role names no namespace, and the pods are denied only for running in the probe namespace.
         """
         role = client_role(self._fleet)
         flows = self._sample.client_logins()
@@ -257,7 +260,10 @@ def _as_fact(region: str, policy: KubeObject) -> PolicyObject:
 
 
 def _in_comparable_kind(policy: KubeObject) -> KubeObject:
-    """Widen a CiliumNetworkPolicy to a NetworkPolicy that allows everything. Both precede the baseline tier."""
+    """Convert a CiliumNetworkPolicy to an allow-all NetworkPolicy for the same pods; return other kinds as is.
+
+    The two kinds are comparable, because both are evaluated before the baseline policy tier.
+    """
     if not policy["apiVersion"].startswith(CILIUM_GROUP):
         return policy
     rules: KubeObject = {direction.value: [{}] for direction in Direction if direction.value in policy["spec"]}

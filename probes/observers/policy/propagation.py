@@ -45,7 +45,7 @@ _BLOCKED = (ProbeOutcome.DROPPED, ProbeOutcome.PROHIBITED)
 
 @dataclass(frozen=True)
 class _Case:
-    """A pod whose labels change, and the flows to it that policy must deny and allow while it has them."""
+    """A test pod to relabel, and the flows to it that policy must deny and allow while it has the database labels."""
 
     target: Peer
     denied: tuple[FlowSpec, ...]
@@ -63,8 +63,8 @@ def new_pod_flows(matrix: FlowMatrix) -> list[FlowSpec]:
 def probe_relabelling(clusters: Clusters, matrix: FlowMatrix, earlier: Sequence[FlowTrial]) -> TrialBatch:
     """Remove the database labels of one test pod per region and add them again. A failure becomes a gap.
 
-    A pod is left out if the `earlier` trials show that policy has not learned of it: each change would only time out.
-    The pods may be left without their labels, so no other probe may use them from now on.
+    A pod is skipped if the `earlier` trials show that none of its allowed flows passed, because waiting for a label
+    change would only time out. The pods may end up without their labels, so no other probe may use them afterwards.
     """
     new_pod_trials = [trial for trial in earlier if trial.mode is ProbeMode.NEW_POD]
     dropped = {(trial.source, trial.target, trial.port) for trial in new_pod_trials if trial.outcome in _BLOCKED}
@@ -84,7 +84,10 @@ def probe_relabelling(clusters: Clusters, matrix: FlowMatrix, earlier: Sequence[
 
 
 def _cases(matrix: FlowMatrix) -> list[_Case]:
-    """Return a case per pod to relabel: flows from a pod without a role, and from a preferably remote database pod."""
+    """Return a test case for each pod to relabel.
+
+    Its denied flows come from a pod without a role, and its allowed flows from a preferably remote database pod.
+    """
     targets = [pod for pod in matrix.peers if pod.endpoint.relabelled]
     senders = [pod for pod in matrix.senders(DATABASE) if pod not in targets]
     cases = []
@@ -147,7 +150,8 @@ def _probe_without_labels(
 ) -> tuple[FlowTrial, ...]:
     """Repeat `flows` until the source of `declared` treats the unlabelled target like a pod without a role.
 
-    Only that shows that the source's cluster has seen the change: the other flows are decided on the target's node.
+    That is the only evidence that the source's cluster has seen the label change, because the outcome of `flows` is
+    decided on the target's node. Return the last trials.
     """
     compared = []
     if neighbours := _no_role_neighbours(matrix, matrix.peers[declared.target]):

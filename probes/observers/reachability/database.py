@@ -103,7 +103,10 @@ def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabaseP
 
 
 def _unprobed_members(probe_set: ProbeSet, members: Sequence[MemberPod]) -> list[Gap]:
-    """Return a gap for each database node without a probe pod. No other node can test its pod's connections."""
+    """Return a gap for each node that runs a database pod but no probe pod.
+
+    The connections of a database pod can be tested only from its own node.
+    """
     hosts = {(pod.region, pod.node) for pod in members}
     unprobed = (node for node in probe_set.unprobed if (node.region, node.name) in hosts)
     return [Gap(node.region, "connections of a database pod", str(node), node=node.name) for node in unprobed]
@@ -177,7 +180,7 @@ def confirm_delays(
     exchanges: list[PayloadExchange],
     time_again: Callable[[Collection[PayloadExchange]], Mapping[PayloadExchange, tuple[int, ...]]],
 ) -> list[PayloadExchange]:
-    """Measure the exchanges with an RTT over their limit again, and return all with `later_rtts_us` set on those."""
+    """Time the exchanges whose RTT exceeds its limit again. Return all, the repeated ones with `later_rtts_us`."""
     tried: set[PayloadExchange] = set()
     while True:  # lower RTTs lower the limit of their peers, so that further exchanges can exceed it
         delayed = delayed_exchanges(budgets, exchange_rtt_limits(budgets, exchanges))
@@ -285,7 +288,7 @@ def payload_request(database: DatabasePlan, port: int) -> PayloadOptions:
 
 @observer("database_routes", phase=Phase.IMMEDIATE, depends_on=Dependency.DATABASE)
 def observe_database_routes(clusters: Clusters, probe_set: ProbeSet) -> DatabaseRoutes:
-    """Ask every node's kernel how it routes TCP to the database's ports: its own, and that of its pods."""
+    """Ask every node's kernel for its route to the database's TCP ports, from the node itself and from its pods."""
     prober, ports = PairProber(clusters, probe_set), database_of(clusters.fleet.plan).ports
     members = _members(clusters, prober)
     probes = {node: prober.pod(node).address for node in prober.nodes()}
@@ -349,7 +352,10 @@ def _members(clusters: Clusters, prober: PairProber) -> list[MemberPod]:
 
 
 def _assign(nodes: list[Node], members: list[MemberPod], count: int) -> dict[Node, list[MemberPod]]:
-    """Assign each node the database pods to probe: its own, and `count` per region, or more to cover them all."""
+    """Assign each node the database pods to probe: those on the node itself, and `count` in each region.
+
+    A node gets more than `count` if its region has too few nodes to cover all database pods otherwise.
+    """
     assigned: dict[Node, list[MemberPod]] = {node: [] for node in nodes}
     for source in dict.fromkeys(region for region, _ in nodes):
         sources = [node for node in nodes if node[0] == source]

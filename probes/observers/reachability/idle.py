@@ -34,10 +34,10 @@ AGENT_TIMEOUT = timedelta(seconds=20)
 
 
 def open_idle_connections(clusters: Clusters, probe_set: ProbeSet) -> float:
-    """Open idle TCP connections and heartbeats between nodes, if not yet open. Return the newest's age in seconds.
+    """Open idle TCP connections and start heartbeats between nodes, unless that was done before.
 
-    Nodes are connected as well as pods, because a middlebox does not see the connections inside a tunnel. Errors are
-    left to `observe_idle`.
+    Return the age of the newest connection in seconds. Connections are made on the host network as well as between
+    pods, because a middlebox does not see the connections inside a tunnel. `observe_idle` reports any errors.
     """
     prober = PairProber(clusters, probe_set)
     held, _ = _hold_and_beat(prober, check=False)

@@ -47,7 +47,10 @@ UDP_WINDOW = 18
     depends_on=Dependency.NETWORK,
 )
 def observe_loss(clusters: Clusters, probe_set: ProbeSet) -> PacketLoss:
-    """Measure TCP and UDP loss between node pairs, and again with a larger sample after any loss. Both count."""
+    """Measure TCP and UDP loss between node pairs, and measure lossy pairs again with a larger sample.
+
+    The result contains the samples of both rounds.
+    """
     prober = PairProber(clusters, probe_set)
     pairs = prober.plan("loss", _cost(FLOWS, SEGMENTS, DATAGRAMS))
     # Without any loss, 4.6 / budget packets bound the rate by the budget with 99% confidence.

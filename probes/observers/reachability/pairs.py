@@ -102,7 +102,8 @@ class PairProber:
     ) -> list[tuple[list[NodePair], Results]]:
         """Run `operations` in each source's probe pod. Return (its pairs, results) per source; failures become gaps.
 
-        Each pair sends up to `size` bytes, for which its source waits at the `limit`, by default that of probes.
+        Each pair sends up to `size` bytes. A source first waits until the rate `limit` allows that much traffic. The
+        default limit is the run's rate limit for probes.
         """
         by_source = grouped((self.pod(pair.source, on_host=pair.on_host), pair) for pair in pairs)
         limit = limit or self._clusters.probe_rate

@@ -142,7 +142,11 @@ def _measure_throughput(
 def suspected_delays(
     budgets: Budgets, rtts: Sequence[RttSample], compared: Iterable[Sequence[NodePair]]
 ) -> set[NodePair]:
-    """Return the node pairs whose pod RTT is over its limit, or whose `compared` group has too much RTT overhead."""
+    """Return the node pairs that seem too slow, and so need a second RTT measurement.
+
+    A pair is included if its pod RTT exceeds its limit. A whole group in `compared` is included if its pod RTT exceeds
+    its host-network RTT by more than the budget.
+    """
     suspects = set(delayed_pairs(budgets, [sample for sample in rtts if not sample.pair.on_host]))
     by_pair = {sample.pair: sample.microseconds for sample in rtts}
     for pairs in compared:
@@ -153,7 +157,7 @@ def suspected_delays(
 
 
 def _measure_again(prober: PairProber, rtts: Sequence[RttSample], suspects: set[NodePair]) -> Rtts:
-    """Measure the RTTs of the suspect pairs again, and those of the peers and nodes that determine their limits."""
+    """Measure again the RTTs of the `suspects`, which seemed too slow, and of the pairs that set their limits."""
     if not suspects:
         return {}
     time.sleep(QUEUE_DRAIN_S)
@@ -162,7 +166,10 @@ def _measure_again(prober: PairProber, rtts: Sequence[RttSample], suspects: set[
 
 
 def with_peers(suspects: set[NodePair], pairs: Sequence[NodePair]) -> list[NodePair]:
-    """Return the pairs to measure again: the suspects and, between the same regions, host pairs and some others."""
+    """Return the node pairs whose RTT to measure again: the `suspects`, which seemed too slow, and reference pairs.
+
+    The reference pairs are the host-network pairs, and a few other pod pairs, between the same regions.
+    """
     regions = {pair.regions for pair in suspects}
     related = [pair for pair in pairs if pair.regions in regions]
     others = grouped((pair.regions, pair) for pair in related if not pair.on_host and pair not in suspects)
@@ -171,9 +178,10 @@ def with_peers(suspects: set[NodePair], pairs: Sequence[NodePair]) -> list[NodeP
 
 
 def combine_rounds(first: Iterable[RttSample], second: Rtts, suspects: set[NodePair]) -> list[RttSample]:
-    """Merge two rounds of RTT samples into one per pair: the second for a suspect, and otherwise the faster one.
+    """Merge two rounds of RTT samples into one sample per node pair, so that only a delay in both rounds remains.
 
-    Only a delay in both rounds remains. A suspect gets its second sample, even if empty: the better would hide jitter.
+    A pair in `suspects`, which seemed too slow at first, gets its second sample even if that is empty, because choosing
+    the better sample would hide jitter. Any other pair gets its faster sample.
     """
     combined = []
     for sample in first:
@@ -256,7 +264,10 @@ def _round_trips(prober: PairProber, planned: list[NodePair], kind: str) -> list
 
 
 class SourceGroups:
-    """A queue of node pairs that hands them out in groups of adjustable size, a few source nodes per region each."""
+    """A queue of node pairs that hands them out in groups of adjustable size.
+
+    A group holds all pairs of a few source nodes from each region.
+    """
 
     def __init__(self, pairs: Iterable[NodePair]) -> None:
         by_source = grouped((pair.source, pair) for pair in pairs)
@@ -297,8 +308,9 @@ class SourceGroups:
 def links_have_room(samples: Iterable[ThroughputSample], rtts: Mapping[NodePair, int | None], floor: float) -> bool:
     """Return whether concurrent transfers reached `FIRST_MARGIN` times `floor` bytes/s, so more can run at once.
 
-    The slowest pair of regions decides, by its lower quartile, so one slow node does not. Slow start is taken out at
-    the RTT without transfers, `rtts` in microseconds, because a full queue also lengthens the RTT that a transfer sees.
+    The lower quartile of the slowest pair of regions is compared, so that one slow node does not change the result.
+    Rates are corrected for TCP slow start with the idle RTTs in `rtts`, in microseconds, because a full queue inflates
+    the RTT during a transfer.
     """
 
     def rate(sample: ThroughputSample) -> float:
@@ -312,9 +324,10 @@ def links_have_room(samples: Iterable[ThroughputSample], rtts: Mapping[NodePair,
 class Transfers:
     """A runner of TCP throughput tests between node pairs, which counts the bytes sent and corrupted, and errors.
 
-    `floor` is the budget of a connection, in bytes per second.
-    `rtts` has the lowest RTT in microseconds, which extends the time limit by slow start; None skips a pair. Nodes
-    send with the `mss` that pods have between the same regions: larger segments would shorten slow start.
+    Attributes:
+        floor: the lowest acceptable throughput of a connection, in bytes per second.
+        rtts: each pair's lowest RTT in microseconds, to add time for TCP slow start. A pair with None is skipped.
+        mss: the pods' MSS by pair of regions. Nodes use it too, because larger segments would shorten slow start.
     """
 
     prober: PairProber
@@ -335,8 +348,9 @@ class Transfers:
     ) -> dict[NodePair, ThroughputSample]:
         """Transfer `size` bytes for each pair, repeatedly while it is slower than its goal in bytes per second.
 
-        The sources send in groups. These grow while the links have room, except for repeats, whose results are final.
-        A group that has grown too large may have slowed itself down, so its sources send again in smaller ones.
+        The source nodes send in groups, which grow while the links have spare capacity. A group that grew too large
+        may have slowed itself down, so its sources send again in smaller groups. If any goal is above 0, the call is
+        a repeated measurement whose results are final, and the groups do not grow.
         """
         # Each region starts with the next one, so that two sources rarely send to one node at once.
         planned = sorted(filter(self.connects, goals), key=lambda p: (p.target < p.source, p.target))
@@ -423,7 +437,10 @@ def read_transfer(pair: NodePair, rounds: Sequence[TransferRound]) -> Throughput
 
 
 def _compare_with_nodes(transfers: Transfers, pairs: list[NodePair], ratio: float) -> dict[NodePair, ThroughputSample]:
-    """Measure pod and node throughput per pair, with more data on long paths or if pods may be below `ratio`."""
+    """Measure the throughput of each node pair between its pods and on the host network.
+
+    A larger transfer is used if the RTT is long, or if the pods may reach less than `ratio` of the host throughput.
+    """
     prober = transfers.prober
     size = min(TRANSFER_BYTES, prober.affordable("throughput ratio", max(1, len(pairs)) * 2 * MAX_ROUNDS * OVERHEAD))
 
@@ -458,9 +475,10 @@ def _well_above_limit(budgets: Budgets, first: Mapping[NodePair, ThroughputSampl
 def _first_transfers(
     transfers: Transfers, budgets: Budgets, planned: Sequence[NodePair]
 ) -> dict[NodePair, ThroughputSample]:
-    """Measure each pair's throughput with a small transfer, and retry the slow ones if they are few.
+    """Measure each node pair's throughput with a small transfer, and retry the slow pairs if they are few.
 
-    Among hundreds, some meet a busy node. Without a second try, all their peers would need the larger size.
+    Among hundreds of transfers, some are slow only because a node is busy. Without a retry, all pairs between the same
+    regions would need a larger transfer.
     """
 
     def run(pairs: Iterable[NodePair]) -> dict[NodePair, ThroughputSample]:
@@ -478,7 +496,10 @@ def _first_transfers(
 def undecided_pairs(
     budgets: Budgets, planned: Sequence[NodePair], first: Mapping[NodePair, ThroughputSample]
 ) -> list[NodePair]:
-    """Return the node pairs that need a larger transfer: all between two regions where one was not clearly fast."""
+    """Return the node pairs that need a larger transfer.
+
+    These are all pairs between two regions, if any pair between those regions was not well above its limit in `first`.
+    """
     fast = _well_above_limit(budgets, first)
     undecided = {pair.regions for pair in planned if pair not in fast}
     return [pair for pair in planned if pair.regions in undecided]
@@ -487,7 +508,10 @@ def undecided_pairs(
 def below_raised_limit(
     samples: Iterable[ThroughputSample], goals: Mapping[NodePair, float], limits: Mapping[NodePair, float]
 ) -> list[NodePair]:
-    """Return the pairs to measure again, slowest first: those below their limit but not their last goal (bytes/s)."""
+    """Return the node pairs to measure again because their minimum throughput has since risen, slowest first.
+
+    Such a pair met the rate in `goals` of its last transfer, but is below its rate in `limits`. Both are in bytes/s.
+    """
     slow = (sample for sample in samples if goals.get(sample.pair, 0) <= sample.steady < limits[sample.pair])
     return [sample.pair for sample in sorted(slow, key=lambda sample: sample.rate)]
 

@@ -196,7 +196,10 @@ def forge_credentials(user: str, trusted: Sequence[x509.Certificate]) -> LoginCr
 
 
 def plan_handshakes(design: Plan, source: str, members: Sequence[MemberPod]) -> Iterator[AuthProbe]:
-    """Yield the TLS handshakes and plain HTTP requests to send from `source` to database pods that allow it."""
+    """Yield the TLS handshakes and plain HTTP requests to send from the region `source` to database pods.
+
+    A pod's port is included only if clients in that region are allowed to connect to it.
+    """
     plan = database_of(design)
     for member in members:
         sql_clients = client_regions(design, member.region, plan.sql_port)
@@ -215,8 +218,8 @@ def plan_handshakes(design: Plan, source: str, members: Sequence[MemberPod]) -> 
 def choose_routes(design: Plan, sources: Sequence[str], members: Sequence[MemberPod]) -> list[Route]:
     """Return (client region, database pod) pairs for login tests: one allowed region per pod, to limit log noise.
 
-    Every failed login shows in the database's log. The regions take turns: a pod's flags apply to all clients, and
-    CockroachDB's rules for a client to all pods.
+    Every failed login shows in the database's log. Rotating the regions over the pods is enough, because a pod's
+    command-line flags apply to all clients, and CockroachDB's authentication rules for a client apply on all pods.
     """
     plan, routes = database_of(design), []
     for turn, member in enumerate(members, start=1):

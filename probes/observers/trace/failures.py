@@ -35,7 +35,12 @@ _FAILED = (ProbeOutcome.DROPPED, ProbeOutcome.PROHIBITED, ProbeOutcome.REFUSED)
 
 @dataclass(frozen=True)
 class FailedFlow:
-    """A failed flow to trace, a function that describes its policy verdict, and counts of its nodes' other paths."""
+    """A failed flow to trace.
+
+    Attributes:
+        policy: returns a description of what network policy decides for the flow.
+        source_paths: how many other paths from the source node work and fail; `target_paths` likewise for the target.
+    """
 
     flow: TracedFlow
     policy: Callable[[], str]
@@ -69,7 +74,10 @@ class _NodePaths:
 
 
 class FailureFinder:
-    """A finder of failed flows to trace. `readers` has a function for each fact family, the most specific first."""
+    """A finder of failed flows to trace.
+
+    `readers` maps the name of a fact family to a function that yields its failed flows, the most specific family first.
+    """
 
     def __init__(self, fleet: Fleet, policies: Policies, probe_set: ProbeSet) -> None:
         self._plan, self._policies = fleet.plan, policies
@@ -119,7 +127,7 @@ class FailureFinder:
                 yield from self._between(sample.pair.source, sample.pair.target, ProbeProtocol.UDP)
 
     def _between(self, source: NodeKey, target: NodeKey, protocol: ProbeProtocol) -> Iterator[FailedFlow]:
-        """Yield the flow between the current probe pods of two nodes. Those in the facts may have been replaced."""
+        """Yield the flow between two nodes' current probe pods, which may have replaced the pods in the facts."""
         if source in self._pods and (server := self._pods.get(target)):
             ends = self._participants[source], self._participants[target]
             port = server.tcp_port if protocol is ProbeProtocol.TCP else server.udp_port

@@ -16,7 +16,10 @@ With those that follow, they are ephemeral both in Linux and in RFC 6335, so tha
 
 
 def traceable_flow(plan: Plan, probe: ObservedFlow) -> TracedFlow | None:
-    """Convert a probe to a traceable flow; None unless TCP or UDP over IPv4, or if to a ClusterIP (target varies)."""
+    """Convert a probe to a flow that can be traced; None unless it is TCP or UDP over IPv4.
+
+    A probe to a ClusterIP also gives None, because the backend that it reaches varies.
+    """
     source, target, trial = probe.source, probe.target, probe.trial
     to_service = any(target.address in region.service_cidr for region in plan.regions)
     if to_service or target.family != 4 or trial.protocol not in ("TCP", "UDP"):

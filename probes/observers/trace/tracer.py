@@ -63,9 +63,10 @@ def trace_flow(
 
 @dataclass(frozen=True)
 class _Sender:
-    """A pod that sends probes, given as (kind, target), from consecutive ports.
+    """A pod that sends probes, given as (kind, target), from consecutive source ports.
 
-    A control on an `other_path` says nothing about uplinks, because its tunnel and encryption may differ.
+    `other_path` marks controls to a node that is not an end of the traced flow. Their captures on the nodes' uplinks
+    are ignored, because that path may use a different tunnel or encryption.
     """
 
     pod: ProbePod
@@ -119,7 +120,7 @@ class _Tracer:
     def _control_senders(self) -> Iterator[_Sender]:
         """Yield the probe pods that send TCP and UDP controls: between the flow's nodes, and to a third node.
 
-        A fault may spare one protocol, one direction, or the path to a third node.
+        The controls vary, because a fault may affect only one protocol, one direction or one pair of nodes.
         """
         pods = first_on_each_node(self._probe_set) if self._plan.underlay.admits_probes else []
         ends = [pod for pod in pods if pod.node_key in self._nodes]
@@ -166,7 +167,10 @@ class _Tracer:
         return ops.flow_routes.result(first)
 
     def _capture_names(self, host: ProbePod) -> list[str]:
-        """Return the names of a node's captures. The target's has a second, as other clients can fill the first."""
+        """Return the names of a node's packet captures: one on the source node, and two on the target node.
+
+        The second matches only the trace's own senders, because other clients of the target can fill the first.
+        """
         is_source = host.node_key == (self._flow.source.region, self._flow.source.node)
         return [self._name] if is_source else [self._name, f"{self._name}-senders"]
 
@@ -234,10 +238,11 @@ def _attempts(
 
 
 def _without_retransmissions(requests: Sequence[Frame], replies: Sequence[Frame]) -> list[Frame]:
-    """Omit the SYN-ACKs that the target repeated after the attempt had ended. They may pass where the first did not.
+    """Return `replies` without the SYN-ACKs that the target retransmitted after the connection attempt had ended.
 
-    A kernel answers at once, so they are those that no node captured soon after the request. If the target's node did
-    not capture the request, they cannot be told from a slow reply.
+    A retransmission may get through where the first SYN-ACK did not. A kernel answers at once, so a SYN-ACK counts as
+    retransmitted if no node captured it soon after the request. If the target's node did not capture the request, all
+    replies are kept, because a retransmission cannot be told from a slow reply.
     """
     requested = {(frame.point.region, frame.point.node): frame.seconds for frame in requests if frame.point}
     prompt = {

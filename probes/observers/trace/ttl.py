@@ -113,7 +113,10 @@ def trace_with_ttl(
 
 @dataclass(frozen=True, eq=False)
 class _Sender:
-    """A pod and the TTL probes that it sends, in the flow's direction or as a `reply` to the other end's `listener`."""
+    """A pod and the TTL probes that it sends, in the flow's direction or, with `reply`, in the opposite one.
+
+    `listener` is the UDP listener at the receiving end of the flow, if there is one.
+    """
 
     pod: ProbePod
     reply: bool
@@ -165,7 +168,10 @@ class _TtlTracer:
     def _send_all(
         self, senders: Sequence[_Sender], send: Callable[[Cluster, _Sender], _Results]
     ) -> dict[_Sender, _Results]:
-        """Run all senders concurrently, and return their results. Raises ProbeError unless only a peer has failed."""
+        """Call `send` for all senders concurrently, and return the results by sender.
+
+        Raises ProbeError if an end of the flow fails. A failed comparison pod on a third node is only left out.
+        """
         results = {}
         for sender, result in self._clusters.each(senders, lambda sender: sender.pod.region, send):
             if not isinstance(result, ProbeError):
@@ -207,9 +213,10 @@ class _TtlTracer:
     def _probes_with_option(
         self, pod: ProbePod, address: str, receiver: ProbePod | None, *, reply: bool
     ) -> Iterator[tuple[ProbeRole, BatchSpec]]:
-        """Yield probes whose IP timestamp option overflows at the receiving node, for IP-in-IP, which copies the TTL.
+        """Yield probes whose IP timestamp option overflows at the receiving node, which then sends an ICMP error.
 
-        Further probes carry the option all the way, to show whether the path treats such packets like the others.
+        They are for IP-in-IP, where a low TTL is copied to the tunnel header. Further probes carry the option all the
+        way to the target, to show whether the path treats packets with the option like the others.
         """
         for hop in (MAX_OPTION_HOPS, RECEIVING_HOP):
             for _ in range(MANY):
@@ -220,7 +227,7 @@ class _TtlTracer:
     def _like_flow(self, pod: ProbePod, ttl: int, *, reply: bool) -> BatchSpec:
         """Return a probe with this TTL that imitates the traced flow's request or, with `reply`, its reply.
 
-        The kernel reports no ICMP error for the real reply, if that is a SYN-ACK.
+        The reply must be imitated, because the kernel does not report ICMP errors for a real SYN-ACK.
         """
         flow, port = self._flow, next(self._ports)
         kind, target = probe_of(self._plan, flow)
@@ -259,7 +266,10 @@ class _TtlTracer:
         return max(Counter(address for address, port in clients if port in ports).values(), default=0)
 
     def _nodes_by_address(self, node_addresses: NodeAddresses) -> dict[str, Place]:
-        """Return the nodes of all clusters by each of their addresses. Raises ProbeError for a cluster of the flow."""
+        """Map every node address in all clusters to its node.
+
+        Raises ProbeError if the nodes of the flow's source or target cluster cannot be listed.
+        """
         nodes: dict[str, Place] = {}
         for region, result in node_addresses.by_region():
             if not isinstance(result, ProbeError):
@@ -279,7 +289,7 @@ class _TtlTracer:
             yield replace(probe, node=node or (Place(*pod.node_key) if probe.sender in gateways else None))
 
     def _cluster_of(self, address: IPv4Address | None) -> Place | None:
-        """Return the cluster whose pod CIDR has the address, which is then no router's."""
+        """Return the cluster whose pod CIDR contains the address, or None. Such an address is not a router's."""
         for region in self._plan.regions:
             if address and any(address in cidr for cidr in region.pod_cidrs):
                 return Place(region.name)
@@ -305,10 +315,10 @@ def _send(cluster: Cluster, sender: _Sender) -> _Results:
 
 
 def _send_one_way(cluster: Cluster, sender: _Sender) -> _Results:
-    """Send a datagram that gets no reply, and return it only if it causes an ICMP error.
+    """Send a datagram that needs no reply to the other end. Return its result only if it causes an ICMP error.
 
-    A route that rejects packets sends a pod at most two errors at once, and replies to the other end's probes would use
-    them up. Both ends must therefore have finished this before either sends its other probes.
+    A route that rejects packets sends a pod at most two ICMP errors at once, and the pod's replies to the other end's
+    probes would use up that allowance. So both ends must finish this step before either sends its other probes.
     """
     if sender.listener is None:
         return []
@@ -319,7 +329,10 @@ def _send_one_way(cluster: Cluster, sender: _Sender) -> _Results:
 
 
 def _send_first_pass(cluster: Cluster, sender: _Sender) -> _Results:
-    """Send one probe of the flow to each hop, so that a node can report both an expired probe and a rejected one."""
+    """Send one probe that imitates the flow to each of the first hops, and return the results.
+
+    So few probes stay within a node's ICMP rate limit, so it can report both an expired and a rejected probe.
+    """
     chosen = [index for hop in FIRST_PASS for index in _indexes(sender.probes, ProbeRole.FLOW, hop)[:1]]
     return _send(cluster, replace(sender, probes=[sender.probes[index] for index in chosen])) if chosen else []
 
@@ -327,7 +340,7 @@ def _send_first_pass(cluster: Cluster, sender: _Sender) -> _Results:
 def _await_next_error(first_pass: _Results) -> None:
     """Wait until the ICMP rate limit lets a node that has answered the first pass send six errors again.
 
-    That makes seven in all, which is the fewest that can place the loss of every second packet.
+    With the first pass, that gives seven probes per hop: the fewest that can locate a loss of every second packet.
     """
     has_timed_out = any(probe.outcome is ProbeOutcome.DROPPED for probe, _ in first_pass)
     time.sleep(ERROR_INTERVAL_S - ONE_SYN_S if has_timed_out else ERROR_INTERVAL_S)
@@ -336,7 +349,8 @@ def _await_next_error(first_pass: _Results) -> None:
 def _remainder(sender: _Sender, first_pass: _Results) -> _Sender:
     """Return the sender with only the probes not sent in the first pass, starting with a few to each silent hop.
 
-    The flow can use up that hop's errors unnoticed: if its port was changed on the way, they match no socket.
+    Those go first, because the flow's probes can exhaust a hop's ICMP rate limit unnoticed: if their port was
+    translated on the way, the ICMP errors match no socket.
     """
     sent = [spec for _, spec in first_pass]
     left = [(role, spec) for role, spec in sender.probes if spec not in sent]

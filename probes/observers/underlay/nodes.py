@@ -301,7 +301,10 @@ NodeFiles = dict[tuple[str, str], dict[str, str]]
 
 
 def _read_files(clusters: Clusters) -> tuple[NodeFiles, tuple[ExternalPortProbe, ...]]:
-    """Read each node's boot-time settings. Every SSH login also counts as an administrator's port probe."""
+    """Return each node's boot-time kernel settings, and a port probe for each SSH login that was attempted.
+
+    A login shows whether an administrator can reach the node's SSH port.
+    """
     nodes = [
         vantage
         for vantage in list_vantage_points(clusters.fleet, VantageKind.NODE)

@@ -28,8 +28,9 @@ def mark_undelivered(
 ) -> list[UnderlayPortProbe]:
     """Repeat timed-out BGP port probes, and return all probes, with `undelivered` set where no SYN arrived.
 
-    Only probes of a BGP port that answered no node of their region are repeated. The target's TCPMD5NotFound counter
-    shows arrivals, but not senders, so the regions take turns. A probe stays as it is if an agent fails.
+    A probe is repeated only if its target answered no node of the source's region. The target's TCPMD5NotFound counter
+    shows that SYNs arrived, but not from where, so one source region sends at a time. If an agent fails, its probes
+    are returned unchanged.
     """
     bgp = [probe for probe in probes if probe.role is PortRole.BGP]
     answered = {(probe.source.region, probe.target) for probe in bgp if probe.outcome in UNFILTERED}

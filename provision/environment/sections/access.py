@@ -27,7 +27,7 @@ from meshproof.model.values import (
 
 
 class Outside(Section):
-    """An unauthorized host outside all regions, used as a vantage point."""
+    """An unauthorized host outside all regions, from which probes test what is exposed."""
 
     command: Command = setting(
         "the command prefix for running a program on the host", example=["ssh", "probe@vantage.example"]

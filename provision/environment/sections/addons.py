@@ -13,7 +13,7 @@ ChartName = Literal["calico", "calico-crds", "cilium", "cockroachdb"]
 
 
 class AddonSettings(Section):
-    """Exceptions to what the other sections imply. Attaching installs nothing and ignores this section."""
+    """The `addons` section: overrides for the add-ons that provisioning installs. Provider attach ignores it."""
 
     skip: tuple[Addon, ...] = setting("add-ons that you install yourself", default=(), example=["storage"])
     charts: dict[ChartName, FilePath] = setting(

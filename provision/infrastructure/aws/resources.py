@@ -164,7 +164,10 @@ def delete_all(ec2: Ec2, run_id: str) -> None:
 
 
 def _terminate_instances(ec2: Ec2, run_id: str) -> tuple[list[AwsError], dict[str, str]]:
-    """Terminate the run's instances, or else stop them. Return the errors, and what is still billed by instance."""
+    """Terminate the provisioning run's instances, and stop any that cannot be terminated.
+
+    Return the errors and, by instance id, a description of what is still billed.
+    """
     errors, terminated, billed = [], [], {}
     # One at a time: a protected instance would fail the call for all.
     for instance in (instance["InstanceId"] for instance in find(ec2, INSTANCE, run_id)):

@@ -82,9 +82,10 @@ class AzureInfrastructure:
         }
 
     def down(self, run_id: str) -> None:
-        """Delete the run's resource group; only its billed resources if it holds foreign ones or deletion fails.
+        """Delete the provisioning run's resource group. Raises CompoundError if the group is left.
 
-        Raises CompoundError if the group is left.
+        If the group holds resources that the run did not create, or its deletion fails, only the run's VMs, disks and
+        public IP addresses are deleted.
         """
         try:
             self.runner.run([self._step("delete resource group", partial(_delete, run_id))])
@@ -181,7 +182,10 @@ def _delete(run_id: str, az: Az) -> None:
 
 
 def _require_read_access(az: Az, group: str) -> None:
-    """Raise `ProvisionError` unless the caller may read the whole group. Deleting it also deletes what is hidden."""
+    """Raise `ProvisionError` unless the caller may read every resource in the resource group.
+
+    Deleting the group would also delete the resources that the caller cannot see.
+    """
     if az.denied_actions(f"/subscriptions/{az.subscription}/resourceGroups/{group}", ["*/read"]):
         raise ProvisionError(
             f"resource group {group} is kept: it may hold foreign resources that you cannot see",

@@ -286,7 +286,10 @@ def _applies_at(policy: CalicoPolicy, stage: EnforcementStage) -> bool:
 
 
 def get_tier_settings(snapshot: PolicySnapshot, cluster: str, tier: str) -> tuple[float, bool]:
-    """Return a Calico tier's (order, default action is Deny). An undefined tier is (0, True): before `default`."""
+    """Return a Calico tier's order, and whether its default action is Deny.
+
+    For a tier that is not defined, return (0, True), which sorts before the tier `default`.
+    """
     return _tier_settings(snapshot, cluster).get(tier, (0.0, True))
 
 

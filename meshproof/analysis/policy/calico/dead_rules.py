@@ -89,7 +89,10 @@ class DeadRuleFinder:
         self._dual_stack = any(endpoint.ipv6_address for endpoint in snapshot.endpoints)
 
     def find(self) -> Iterator[DeadRule]:
-        """Yield the rules that never match. A Kubernetes rule counts only if none of its Calico rules can match."""
+        """Yield the rules that never match.
+
+        A Kubernetes rule is converted to several Calico rules, and is yielded only if none of them can match.
+        """
         for invalid, reason in self._view.invalid_policies:
             yield DeadRule(invalid.path, "invalid", explanation=f"invalid policy: {reason}")
         for tier in self._view.tiers:
@@ -252,7 +255,10 @@ class ShadowAnalysis:
         return tuple(dict.fromkeys(earlier[index][0] for index in sole[:1] or sorted(shadows)))
 
     def _earlier(self, policy: CalicoPolicy, until: CalicoRule) -> Iterator[tuple[str, Selector]]:
-        """Yield the name of each rule and tier end before the rule `until`, and the packets that it decides first."""
+        """Yield (name, condition) for each rule and each end-of-tier deny that is evaluated before the rule `until`.
+
+        The condition describes the packets that are decided there, and so never reach `until`.
+        """
         candidates = bit_positions(self._overlaps.candidates(required_labels(policy.selector)))
         for tier, entries in groupby((self._enforced[number] for number in candidates), key=itemgetter(0)):
             policies = [other for _, other in entries if until.direction in other.types and _same_stage(policy, other)]
@@ -271,7 +277,10 @@ class ShadowAnalysis:
                 yield f"tier/{tier.name}/end", And((Or(tuple(map(self._selected, policies))), *not_passed))
 
     def _selected(self, policy: CalicoPolicy) -> Selector:
-        """Return a solver condition for the endpoints that a policy selects: the known ones or, without pods, any."""
+        """Return a solver condition that holds for the endpoints that a policy selects.
+
+        It lists the existing endpoints if the cluster's pods are known, and otherwise tests the selector's labels.
+        """
         if self._view.has_pods:
             return Within("endpoint", _members(self._view.selected(policy)))
         return _with_prefix("endpoint:", of_objects(policy.selector))
@@ -299,7 +308,7 @@ def _same_stage(policy: CalicoPolicy, other: CalicoPolicy) -> bool:
 def _criteria(entity: EntityRule) -> Iterator[Selector]:
     """Yield the solver conditions that a rule's source or destination puts on a packet's address, port and labels.
 
-    Their own keys contain a space, so they cannot collide with a label key.
+    Keys that are not labels, such as "IP address", contain a space, so they cannot collide with a label key.
     """
     yield Within("IP address", entity.nets)
     yield Within("port number", ALL_PORTS)

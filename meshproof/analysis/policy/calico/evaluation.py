@@ -140,7 +140,10 @@ class CalicoEngine:
     def _evaluate_tiers(
         self, view: ClusterView, member: int, flow: Flow, direction: Direction, stage: EnforcementStage
     ) -> DirectionDecision | None:
-        """Return the decision of an endpoint's tiers on a flow, or of a pod's profile after a Pass; or None."""
+        """Return the decision of the Calico tiers on a flow at the endpoint `view.resources[member]`, or None.
+
+        If a Pass rule matches for a pod and no later tier decides, the profile of the pod's namespace allows the flow.
+        """
         tie = passed_by = ""
         for tier, policies in view.applicable_policies(member, direction, stage):
             first = next(_first_matches(view, policies, flow, direction), None)

@@ -75,9 +75,9 @@ def undeclared_flow_findings(
 def _unconfirmed_tiers(
     plan: Plan, policies: Policies, enforcement: Enforcement, direction: Direction | None
 ) -> Iterator[Finding]:
-    """Yield a gap for each undeclared flow that only an Admin or Baseline tier denies, unless seen to be enforced.
+    """Yield a gap for each undeclared flow that only the Admin or Baseline tier denies.
 
-    Many CNIs ignore the policies of policy.networking.k8s.io.
+    Many CNIs ignore these tiers (policy.networking.k8s.io). A cluster in which a probe shows them enforced has no gap.
     """
     objects = tuple(policy for policy in policies.objects if not policy.api_version.startswith(CLUSTER_POLICY_GROUP))
     if len(objects) == len(policies.objects):
@@ -138,7 +138,10 @@ def evaluate_undeclared_flows(
 
 
 def _with_closed_ports(plan: Plan, policies: Policies) -> Plan:
-    """Return the plan with those database ports declared that policy closes between all members, at either end."""
+    """Return the plan with `policy.allow` extended by the database ports that no member can reach on another member.
+
+    Such a port may be denied at either end: in the source's egress, or in the target's ingress.
+    """
     required, intent = required_connections(policies, plan), intent_of(plan)
     members = [pod for region in plan.regions for pod in required.database(region.name)]
     ports = tuple(port for port in database_of(plan).ports if required.is_closed(members, members, port))
@@ -168,7 +171,10 @@ def _subject(cluster: str, direction: Direction) -> str:
 
 
 def _as_unplanned(plan: Plan, excess: ExcessFlows) -> Unplanned | None:
-    """Return the prefix of the peers of undeclared flows if these use only database ports, as a new region would."""
+    """Return the smallest IPv4 prefix that contains the peers of undeclared flows, as a possible unplanned region.
+
+    Return None unless the flows use only the database's TCP ports, as the members in a new region would.
+    """
     if excess.witness.address.version != 4:
         return None
     ports = flows.all_of(flows.with_protocol(Protocol.TCP), flows.among(flows.PORT, database_of(plan).ports))

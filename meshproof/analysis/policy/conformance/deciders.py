@@ -14,7 +14,7 @@ def policy_of(snapshot: PolicySnapshot, cluster: str, rule: str) -> Policy | Non
 
 
 def denying_rule(policy: Policy, rule: str, overridden: str) -> Setting:
-    """Return the setting for a rule that denies a declared flow, which the rule `overridden` would allow."""
+    """Return a `Setting` that blames `rule` for denying a declared flow that the rule `overridden` would allow."""
     return _rule_setting(
         policy,
         rule,
@@ -24,7 +24,10 @@ def denying_rule(policy: Policy, rule: str, overridden: str) -> Setting:
 
 
 def denying_tier(cluster: str, denial: DirectionDecision, overridden: str) -> Setting:
-    """Return the setting for a Calico tier at whose end a declared flow is denied, before the rule `overridden`."""
+    """Return a `Setting` that blames a Calico tier's default action for denying a declared flow.
+
+    `overridden` names the later rule that the flow therefore never reaches.
+    """
     name = denial.deciding_tier
     policies = format_list(denial.isolated_by)
     return Setting(
@@ -38,7 +41,7 @@ def denying_tier(cluster: str, denial: DirectionDecision, overridden: str) -> Se
 
 
 def denying_policy(snapshot: PolicySnapshot, denial: Denial, traffic: str) -> Setting | None:
-    """Return the setting to blame for a denial: the denying rule, else a policy that isolates the pod, else None.
+    """Return the policy field to blame for a denial: the denying rule, else a policy that isolates the pod, else None.
 
     `traffic` describes what is denied, such as "UDP 53 to DNS".
     """
@@ -57,7 +60,7 @@ def denying_policy(snapshot: PolicySnapshot, denial: Denial, traffic: str) -> Se
 
 
 def allowing_rule(snapshot: PolicySnapshot, cluster: str, rule: str) -> Setting | None:
-    """Return the setting for a rule that allows an undeclared flow; None if a default allows it."""
+    """Return a `Setting` that blames a policy rule for allowing an undeclared flow; None if `rule` is a default."""
     if not (policy := policy_of(snapshot, cluster, rule)):
         return None
     return _rule_setting(
@@ -69,9 +72,9 @@ def allowing_rule(snapshot: PolicySnapshot, cluster: str, rule: str) -> Setting 
 
 
 def passing_rule(snapshot: PolicySnapshot, cluster: str, rule: str) -> Setting | None:
-    """Return the setting for a Calico Pass rule that lets a flow through; None unless it is in the default tier.
+    """Return a `Setting` that blames a Calico Pass rule for letting a flow through; None outside the default tier.
 
-    In earlier tiers, a Pass rule is usual.
+    Pass rules are normal in earlier tiers, and so are not blamed there.
     """
     policy = policy_of(snapshot, cluster, rule)
     if policy is None or policy.specs[0].get("tier", "default") != "default":

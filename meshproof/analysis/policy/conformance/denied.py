@@ -115,7 +115,10 @@ def _setting(connection: DeniedConnection, ports: str, required: RequiredConnect
 
 
 def _may_lack_identity(connection: DeniedConnection, required: RequiredConnections) -> bool:
-    """Return whether a denial may be due to a pod's labels or Calico's list of remote pods, and not to the rules."""
+    """Return whether a connection may be denied because policy does not recognize a pod, although the rules are right.
+
+    That is possible if a database pod lacks its planned labels, or if Calico must know a pod of another cluster.
+    """
     ends = connection.source, connection.target
     is_remote = len({end.region for end in ends if end.region}) > 1
     if is_remote and required.snapshot.engine is Engine.CALICO:

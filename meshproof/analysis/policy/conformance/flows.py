@@ -156,7 +156,7 @@ def check_denied(
 ) -> Verdict:
     """Verify that all `flows` were denied while their positive controls passed.
 
-    A flow that policy denies at one of the run's own pods is no evidence about the database's end.
+    A flow that policy denies at the other end, a test pod, does not show whether the database's policy would deny it.
 
     `key` and `required` are as in `check_allowed`. The other keyword arguments are passed to `conclude`.
     """
@@ -197,9 +197,10 @@ def _with_next_step(verdict: Verdict) -> Verdict:
 
 
 def _needs_real_pods(plan: Plan, enforcement: Enforcement) -> bool:
-    """Return whether neither test pods nor real pods could send the database's flows.
+    """Return whether the database's flows can be probed only from real database pods, and the run sent none from them.
 
-    Test pods that are unusable in only some regions indicate that the regions' policies differ. That is inconclusive.
+    Test pods must be unusable in every region. If they are unusable in only some, the regions' policies differ, and the
+    verdict is inconclusive instead.
     """
     unusable_everywhere = len({gap.region for gap in unused_test_pods(enforcement)}) == len(plan.regions)
     real_pods_sent = any(flow.source.kind is PeerKind.MEMBER for flow in observed_flows(enforcement))

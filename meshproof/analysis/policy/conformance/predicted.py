@@ -182,7 +182,7 @@ class PolicyPredictor:
         return bool(self._observed.network_sets) or self._snapshot.policies != self._observed.policies
 
     def _unlisted(self, flow: ObservedFlow) -> bool:
-        """Return whether a probe's result matches the prediction only if the address lists omit the test pods."""
+        """Return whether a probe's result is explained only if the policies' lists of pod IPs omit the test pods."""
         if not self._may_list_probes:
             return False
         with_probes, as_read = self._predict(flow), self._as_read._predict(flow)
@@ -206,7 +206,7 @@ class PolicyPredictor:
         return None if is_denied and self._lacks_backend(flow.target) else decision
 
     def _lacks_backend(self, target: Participant) -> bool:
-        """Return whether the target is a DNS Service without a pod. Policy applies after DNAT, so none matches."""
+        """Return whether the target is a DNS Service with no known pod, which policy would have to match after DNAT."""
         if target.kind is not PeerKind.DNS or target.region in self._dns:
             return False
         return target.address in self.plan.region(target.region).service_cidr
@@ -265,9 +265,9 @@ class PolicyPredictor:
         return decision is not None and not decision.allowed
 
     def denying_setting(self, flow: ObservedFlow) -> Setting | None:
-        """Return the rule or the tier that denies a flow, if another rule would allow the flow without it.
+        """Return the policy rule or the Calico tier that denies a flow which another rule would otherwise allow.
 
-        Otherwise, what is wrong is that no rule allows it, and not the default deny that ends it.
+        Return None if no rule would allow the flow: the fault is then the missing allow rule, not the default deny.
         """
         decision = self.decide(flow)
         if decision is None or decision.allowed:
@@ -296,9 +296,9 @@ class PolicyPredictor:
         return self._reduced[region, paths]
 
     def allowing_setting(self, flow: ObservedFlow) -> Setting | None:
-        """Return the rule that allows a flow at the database pod; None for a default, or between database pods.
+        """Return the policy rule that allows a flow at the database pod; None if a default allows the flow.
 
-        Between database pods, either end can be the wrong one.
+        The result is also None for a flow between database pods, where the rule at either end may be the wrong one.
         """
         decision = self.decide(flow)
         if decision is None or not decision.allowed or flow.between(DATABASE, DATABASE):
@@ -329,9 +329,10 @@ class PolicyPredictor:
         return None
 
     def denial_at_real_source(self, flow: ObservedFlow) -> str:
-        """Describe how policy denies a test pod's flow for a real pod of the same role and region; "" if it does not.
+        """Describe how policy would deny a test pod's flow if a real pod of its role and region sent it; else "".
 
-        Under a default deny, the policies of `meshproof rbac` admit the test pod whether or not the role has its own.
+        Under a default deny, the test pod's success is not enough: the policies of `meshproof rbac` admit the test pod
+        even if no policy admits the real pods.
         """
         source = flow.source
         if source.kind is not PeerKind.ROLE or source.role == DATABASE or self._predict(flow) is None:
@@ -525,7 +526,10 @@ def explain_decider(end: DirectionDecision, region: str) -> str:
 def with_probes_listed(
     snapshot: PolicySnapshot, intent: PolicyPlan, participants: Sequence[Participant]
 ) -> PolicySnapshot:
-    """Return a copy of `snapshot` in which each /32 or /128 list includes the test pods of its role and region."""
+    """Return a copy of `snapshot` with the test pods' addresses added to the lists of single pod IPs.
+
+    Such a list is a network set or a rule's ipBlocks. It gets the test pods of the role and region whose pods it lists.
+    """
     probes = [peer for peer in participants if peer.kind is PeerKind.ROLE]
 
     def extend(network_set: NetworkSet) -> NetworkSet:

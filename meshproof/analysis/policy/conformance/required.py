@@ -34,7 +34,9 @@ _ANY_HOST = IPv4Address("192.0.2.1")
 
 @dataclass(frozen=True)
 class Peers:
-    """The pods or hosts at one end of a required connection. It counts as denied only if it is for all of them.
+    """The pods or hosts at one end of a required connection.
+
+    The connection counts as denied only if policy denies it for all of these pods or hosts.
 
     Attributes:
         description: such as "database pods of us-east-1".
@@ -167,9 +169,9 @@ class RequiredConnections:
         return bool(pairs) and all(self.denial(source, target, port) for source, target in pairs)
 
     def lists_each_pod(self, source: str, target: str) -> bool:
-        """Return whether the policy of one region admits the database pods of another by their single addresses.
+        """Return whether policy in the region `target` admits the database pods of `source` by IP, and not by CIDR.
 
-        The controller that maintains such a policy may add clients too, once there are any.
+        The controller that maintains such a list of IPs may also add client pods, once any exist.
         """
         if source == target or self.snapshot.options.meshed:
             return False
@@ -277,7 +279,10 @@ class RequiredConnections:
         return backends
 
     def _dns_denial(self, source: Peers, resolvers: Peers, port: int, protocol: Protocol) -> Denial | None:
-        """Return the denial of DNS queries to all `resolvers` or, if unknown (Cloud DNS), to every peer; or None."""
+        """Return the denial if policy denies DNS queries to all `resolvers`; otherwise None.
+
+        If the resolvers are not known, as with Cloud DNS, the queries must be denied to every possible peer.
+        """
         if resolvers.endpoints:
             return self.denial(source, resolvers, port, protocol)
         example = Flow(source.endpoints[0], _host(self.plan.region(source.region).dns_address), protocol, port)
@@ -325,7 +330,10 @@ class RequiredConnections:
             )
 
     def _free_addresses(self, region: str) -> Iterator[IPv4Address]:
-        """Yield a region's unused pod addresses, nearest to a database pod first: an estimated CIDR can be too wide."""
+        """Yield the unused addresses of a region's pod network, starting with those nearest to a database pod.
+
+        The planned pod CIDR may be too wide an estimate, so distant addresses may not be in the real pod network.
+        """
         cidrs = self.plan.region(region).pod_cidrs
         start = next((pods.endpoints[0].address for pods in self.database(region)), cidrs[0][0])
         taken = {*self._policies.transient, *(pod.address for pod in self._policies.endpoints)}
@@ -334,9 +342,9 @@ class RequiredConnections:
                 yield address
 
     def _with_new_clients(self, snapshot: PolicySnapshot) -> PolicySnapshot:
-        """Return the snapshot with hypothetical clients added, and non-database pods on their role's address lists.
+        """Return the snapshot with hypothetical client pods added, and with its lists of pod IPs brought up to date.
 
-        The real lists can lag behind the pods.
+        Each non-database pod is added to the lists for its role, because the real lists can lag behind the pods.
         """
         new = [self.new_clients(region) for region in self._regions]
         groups = list(new)
@@ -369,7 +377,10 @@ def _pods_of(role: str, region: str, pods: Iterable[Endpoint]) -> Peers:
 
 
 def _replica_of(peers: Peers) -> Peers:
-    """Return copies of the pods without a node, to stand for a second replica: policy ignores a pod's own traffic."""
+    """Return copies of the pods with `node` cleared, each to stand for another replica of the same workload.
+
+    A pod cannot be its own peer in a test, because policy ignores a pod's traffic to itself.
+    """
     return replace(peers, endpoints=tuple(replace(pod, node="") for pod in peers.endpoints))
 
 

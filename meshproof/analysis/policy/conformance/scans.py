@@ -30,8 +30,8 @@ class Scan:
     """A port scan, with its source and target as participants instead of indexes.
 
     Attributes:
-        filter_resets: a filter sends the target's TCP resets.
-        refusing: the target also refuses declared connections, so its resets show nothing.
+        filter_resets: the TCP resets from the target's address come from a packet filter, and not from closed ports.
+        refusing: the target resets even declared connections, so a reset does not show that policy admits a port.
     """
 
     sweep: PortScan

@@ -97,7 +97,10 @@ class _PolicySummary:
         return True
 
     def closes_egress(self, other: _PolicySummary) -> bool:
-        """Return whether this policy denies all remaining egress, in the tier of `other` and possibly for its pods."""
+        """Return whether this policy denies all egress that is not allowed, for pods that `other` may also select.
+
+        Both policies must be in the same tier.
+        """
         closed = Direction.EGRESS in self.isolates | self.final_deny
         return closed and self.tier_order == other.tier_order and self.may_overlap(other)
 

@@ -120,7 +120,10 @@ def lint(parsed: Iterable[PolicyManifest | LintFinding], inventory: PodInventory
 
 
 def _prevents_analysis(manifest: PolicyManifest, check: str) -> bool:
-    """Return whether a finding stops an object's analysis: an invalid value, or an unknown field of a tiered kind."""
+    """Return whether a finding of the lint rule `check` excludes its object from further analysis.
+
+    An invalid value does, as does an unknown field in a policy of the Admin or Baseline tier.
+    """
     return check == "invalid" or (check == "unknown-field" and manifest.object.policy_kind in TIERED_KINDS)
 
 
@@ -309,7 +312,7 @@ def _effect_findings(effect: UnintendedEffect, manifest: PolicyManifest) -> Iter
 
 
 def _missing_rules_remedy(effect: UnintendedEffect) -> str:
-    """Return advice on the rules that a policy which denies all traffic may still lack once its selectors are fixed."""
+    """Return advice for a policy that denies all traffic: the rules it may still lack once its selectors are fixed."""
     if Direction.EGRESS in effect.denied and effect.dns_rule_missing:
         remedy = (
             "Fixing the rules is not enough: add a rule for DNS (UDP and TCP 53 to kube-dns), and rules for "
@@ -329,9 +332,10 @@ def _to_finding(manifest: PolicyManifest, issue: FieldIssue) -> LintFinding:
 
 
 def expand_cluster_names(snapshot: PolicySnapshot) -> Iterator[tuple[PolicySnapshot, set[tuple[str, str]]]]:
-    """Yield the snapshot once per Cilium cluster name that a policy selects, as if applied there; as it is if none.
+    """Yield (snapshot, specs to ignore) once for each Cilium cluster name that the policies select.
 
-    Each comes with the (cluster, path) of the specs that target another cluster and are expected to select nothing.
+    Each snapshot has the policies as if applied in that cluster. The specs to ignore, given as (cluster, path), target
+    another cluster and are expected to select nothing. Without any cluster name, the snapshot is yielded unchanged.
     """
     specs = parse_cilium_policies(snapshot, Identities(snapshot))[0] if snapshot.engine is Engine.CILIUM else ()
     # Skip the first requirement, which is the implicit local cluster.

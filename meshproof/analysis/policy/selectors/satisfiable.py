@@ -59,7 +59,9 @@ class UndecidedError(Exception):
 
 @dataclass(frozen=True)
 class Solution:
-    """The labels and numbers that satisfy a selector. A label that is not listed is absent; a number, unconstrained.
+    """The label values and numbers, such as ports, that satisfy a selector.
+
+    A label that is not listed is absent. A numeric key that is not listed may have any value.
 
     Attributes:
         labels: one value for each label that has to be present.
@@ -97,10 +99,10 @@ def satisfiable(selector: Selector) -> bool | None:
 
 
 def of_objects(selector: Selector, *, network_sets: bool = True) -> Selector:
-    """Restrict a selector to the labels that a pod, host endpoint or network set can have, given the implicit ones.
+    """Return a selector narrowed to the label sets that a real pod, host endpoint or network set can have.
 
-    Calico has two keys each for the namespace and the service account; the result uses one. Reserved labels that were
-    set manually are not considered.
+    Calico adds implicit labels to these objects, with two synonymous keys each for the namespace and the service
+    account. The result uses one key of each pair. Reserved labels that were set manually are not considered.
     """
     unified = selector.map_leaves(
         lambda test: replace(test, key=_ALIASES.get(test.key, test.key)) if isinstance(test, LabelTest) else test

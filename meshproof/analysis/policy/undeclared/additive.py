@@ -67,9 +67,11 @@ def cilium_chains(
 
 @dataclass(frozen=True)
 class _Translator:
-    """Translates a pod's Kubernetes or Cilium rules to conditions on flows. CIDRs match only the peers `by_cidr`.
+    """Translates a pod's Kubernetes or Cilium rules to conditions on flows.
 
-    The peers `external` have no identity.
+    Attributes:
+        by_cidr: the only peers that a rule's CIDRs can match.
+        external: the peers that have no Cilium identity, so that no pod or namespace label matches them.
     """
 
     snapshot: PolicySnapshot
@@ -133,9 +135,9 @@ class _Translator:
         }.get(name, Equal(KIND, name))
 
     def _with_visible_label(self, key: str) -> Selector:
-        """Return a condition for the peers whose identity can include a label key, by their cluster's settings.
+        """Return a condition for the peers whose cluster's settings let a Cilium identity include the label `key`.
 
-        A cluster without known settings is taken to be like the local one.
+        A cluster without known settings is assumed to have those of the local cluster.
         """
         identities = identity.Identities(self.snapshot)
         locally = identities.is_visible(key, self.pod.cluster)

@@ -59,7 +59,10 @@ def calico_chains(
 
 
 def _in_any_order(policies: list[list[RuleMatch]]) -> list[RuleMatch]:
-    """Merge the rules of policies with equal order: the most permissive wins if `TIE` holds, else the strictest."""
+    """Merge the rules of Calico policies with the same `order` into one list that covers any evaluation order.
+
+    Where the policies disagree, the most permissive action wins if the assumption `TIE` holds, and else the strictest.
+    """
     matches = [match for rules in policies for match in rules]
     if sum(map(bool, policies)) < 2 or len({match.action for match in matches}) < 2:
         return matches
@@ -99,7 +102,7 @@ class _Translator:
     def _selected_pod(self, side: EntityRule, port: str) -> Iterator[Selector]:
         """Yield the conditions that a rule's source or destination puts on the pod to which the policy applies.
 
-        A pod without an IPv6 address could get any.
+        If the pod has no IPv6 address yet, it is assumed that it could get any IPv6 address.
         """
         members, select = self.view.resources_at(self.pod.address), self.view.index.select
         yield constant(side.selector.included is None or members & select(side.selector.included))
@@ -204,7 +207,7 @@ def _domains(names: frozenset[str]) -> Selector:
 
 
 def _to_peer_test(test: Selector) -> Selector:
-    """Rewrite a test of a Calico label as a test of the peer pod's attribute."""
+    """Rewrite a term of a Calico selector as a condition on flows, which tests the same label of the peer pod."""
     if not isinstance(test, LabelTest):
         return test
     key = test.key

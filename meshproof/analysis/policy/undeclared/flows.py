@@ -142,12 +142,19 @@ def with_names(names: Iterable[str]) -> Selector:
 
 
 def namespace_label(key: str) -> str:
-    """Return the attribute of a namespace label. The API server sets one of them to the namespace's name."""
+    """Return the key under which conditions on flows test a label of the peer's namespace.
+
+    For `kubernetes.io/metadata.name` that is `NAMESPACE`, because the API server sets it to the namespace's name.
+    """
     return NAMESPACE if key == "kubernetes.io/metadata.name" else NAMESPACE_LABEL + key
 
 
 def unresolved(action: CalicoAction) -> Selector:
-    """Return the condition for a rule's unresolved peer: under `UNRESOLVED`, Deny rules miss it and others match it."""
+    """Return the condition for a rule whose peer, such as an unknown Service, cannot be resolved to addresses.
+
+    If the permissive assumption `UNRESOLVED` holds, a Deny rule matches no flow and any other rule matches all.
+    Otherwise it is the reverse.
+    """
     return Not(UNRESOLVED) if action is CalicoAction.DENY else UNRESOLVED
 
 
@@ -163,7 +170,7 @@ def own_port(name: str, pod: Endpoint, key: str = PORT) -> Selector:
 
 
 def peer_port(name: str, peers: Iterable[Endpoint], key: str = PORT) -> Selector:
-    """Match flows on a named port of the peer. A hypothetical pod can give the name to any port number."""
+    """Match flows on a named port of the peer. A peer pod that does not exist yet may give any port that name."""
     declared = (
         (address, protocol, port)
         for peer in peers

@@ -54,8 +54,9 @@ _MAX_LISTED = 6
 
 
 class PeerClasses:
-    """Groups a pod's possible peers into classes that policies treat alike. `keys` are the attributes that they test.
+    """Groups a pod's possible peers into classes that policies treat alike.
 
+    The methods' `keys` are the peer attributes, such as labels, that the policies test.
     An address in use belongs to its current pod. A new pod can get any free address of its cluster's pod CIDR.
 
     Args:

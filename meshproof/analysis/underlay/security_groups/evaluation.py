@@ -312,9 +312,9 @@ def _rule_names(decisions: Iterable[RuleDecision]) -> str:
 
 
 def _denial_cause(attached: AttachedGroups, ingress: RequiredIngress, denied: Sequence[RuleDecision]) -> str | None:
-    """Name the likely security group mistake that denies required traffic, such as a narrow source; or None.
+    """Name the likely security group mistake that denies required traffic; None if none is recognized.
 
-    The others are port 4 instead of IP protocol 4, another tunnel's port, and a deny rule.
+    The mistakes are port 4 instead of IP protocol 4, too narrow a source, another tunnel's port, and a deny rule.
     """
     allowing = [rule for rule in attached.rules if rule.allow]
     kinds = {(box.protocols[0], box.details) for box in ingress.flows.boxes}
