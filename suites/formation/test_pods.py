@@ -673,6 +673,7 @@ def test_ready_pods_accept_connections(plan: Plan, workloads: Workloads, databas
                     f"to accept connections on port {port}",
                     f"is Ready, but refuses port {port} to the {pluralize(len(nodes), 'node')} that tried",
                     cause="the database does not listen on that port, or a filter in front of it rejects connections",
+                    layer=Layer.AVAILABILITY,
                     advice=NextCheck("Read the pod's log, and look for a filter for that port in the pod or its node."),
                 )
             )

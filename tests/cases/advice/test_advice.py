@@ -193,6 +193,12 @@ def test_the_log_says_once_why_a_violation_explains_another(fast_python, tmp_pat
     assert (tmp_path / "reports/latest/run.log").read_text().count(link) == 1
 
 
+def test_a_primary_that_refuses_its_port_explains_the_broken_replication(run):
+    (cause,) = failing_causes(run("primary-refuses-sql"))
+
+    assert (cause["requirement"], "DB-FORM-010" in cause["explains"]) == ("DB-FORM-004", True)
+
+
 def test_a_reflector_without_a_probe_pod_keeps_its_peers(run):
     report = run("webhook-young-nodes", exit_code=11)
 
