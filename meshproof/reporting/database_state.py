@@ -72,7 +72,7 @@ class PresentState:
             return ""
         if state.tolerates_loss:
             refusal = self.refusal()
-            return f"one more loss is not safe: {refusal}" if refusal else TOLERATED
+            return f"no loss is safe: {refusal}" if refusal else TOLERATED
         clauses = []
         if units := state.needs_unready:
             clauses.append(f"without the members that are not ready, {_name_effect(state.plan, units)} would stop")
@@ -125,14 +125,13 @@ class PresentState:
         critical = {loss.member for loss in state.losses if has_system_range(loss.units)}
         if not state.is_next_loss_known or critical.issuperset(_with_liveness(state, Liveness.READY)):
             return refusal
-        start = "no loss is safe" if state.losses else "one more loss is not safe"
         if refusal:
-            return f"{start}: {refusal}"
+            return f"no loss is safe: {refusal}"
         if _describe_partition(state) or any(member.reason for member in state.members):  # the summary names these
-            return f"{start} until all members are ready and connected"
+            return "no loss is safe until all members are ready and connected"
         if state.problem:
-            return f"{start}: {state.problem}"
-        return "" if state.quorum.holds else f"{start} without a known quorum"
+            return f"no loss is safe: {state.problem}"
+        return "" if state.quorum.holds else "no loss is safe without a known quorum"
 
 
 def _with_liveness(state: DatabaseState, liveness: Liveness) -> list[Member]:

@@ -419,7 +419,7 @@ class PodChurn:
         return condition
 
     def peers_synchronized(self) -> Condition:
-        """Return a condition: the routing agent on the observer's node has synchronized with all its peers.
+        """Return a condition: the routing agent on the given probe pod's node has synchronized with all its peers.
 
         The FIB cannot show this, because it retains stale routes during a graceful restart.
         """

@@ -133,8 +133,7 @@ def _missing_components(installed: Sequence[Component], observed: set[str], inco
             finding = Finding(
                 f"{name} in " + RegionRef(region),
                 "installed, as in the other clusters",
-                "not found",
-                cause=f"{format_list(sorted(regions))} {'has' if len(regions) == 1 else 'have'} it",
+                f"not found, although {format_list(sorted(regions))} {'has' if len(regions) == 1 else 'have'} it",
             )
             if name in NEWEST_RELEASES or (name in CALICO_DATA_PATH and region in degraded):
                 finding = replace(finding, layer=Layer.AVAILABILITY, state=State.MISSING, advice=_FIND_REMOVAL)

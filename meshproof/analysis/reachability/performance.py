@@ -27,9 +27,10 @@ RTT_SPREAD_RATIO = 0.25
 
 
 def plan_pairs(nodes: Iterable[NodeKey], peers: int = MAX_PEERS) -> list[NodePair]:
-    """Pair every node, in both directions, with at least `peers` nodes of each other region, or all of them.
+    """Return the node pairs to measure, in both directions: for each node, usually `peers` nodes of each other region.
 
-    A node has up to about `MAX_FAN_IN` peers per region, so the nodes of a much larger region get fewer peers, or none.
+    No node is paired with more than about `MAX_FAN_IN` nodes of one region. Some nodes of a much larger region then get
+    fewer than `peers`, or none.
     In that case, or if `peers` > 1, the nodes within each region are also paired in a ring. Those pairs tell a faulty
     node from a faulty uplink of its region.
     """

@@ -326,7 +326,7 @@ CONTROL_PLANE = [
         "component missing in one cluster",
         components(remove_item, region=NORTH, name="cilium-operator"),
         ("MESH-CP-001",),
-        ("cilium-operator in northeurope", "not found", "eastus and westus have it"),
+        ("cilium-operator in northeurope", "not found, although eastus and westus have it"),
     ),
     FaultCase(
         "kvstore holds another cluster's state",

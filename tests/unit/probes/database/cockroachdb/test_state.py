@@ -274,7 +274,7 @@ def test_a_partition_counts_for_the_next_loss():
 @pytest.mark.parametrize(
     ("steps", "text"),
     [
-        ((), "one more loss is not safe: DNS is down"),
+        ((), "no loss is safe: DNS is down"),
         ((place(shop=(1, 2, 3)),), "would stop shop.orders; no loss is safe: DNS is down"),
     ],
 )
