@@ -213,7 +213,7 @@ def tunnel_sources_fix(identity: MeshIdentity, missing: Sequence[IPv4Network]) -
     listed = format_list(missing, limit=len(missing))
     text = f"Add {listed} to `externalNodesList` in FelixConfiguration/default of {identity.region}."
     if not identity.felix_resource_version:
-        text += " Create that object if it does not exist."
+        text += " If that object is missing, restore it with all its settings."
     if "externalNodesList" in identity.incomplete_fields:
         return Fix(FixKind.TUNNEL_SOURCES, text)
     spec = {"externalNodesList": [str(cidr) for cidr in (*identity.accepted_tunnel_sources, *missing)]}
