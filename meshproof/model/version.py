@@ -1,3 +1,3 @@
 """The version of meshproof, for reports, `meshproof --version` and the package metadata."""
 
-VERSION = "0.2.0"
+VERSION = "0.3.0"
