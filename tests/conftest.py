@@ -50,6 +50,7 @@ def pytest_xdist_auto_num_workers():
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "needs_root: `make test-lab` runs it, and `make test` does not")
+    config.addinivalue_line("markers", "scheduled(covered_by): `make test-lab` runs it, but not in `.ci/run`")
 
 
 def pytest_itemcollected(item):
