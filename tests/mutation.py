@@ -63,6 +63,7 @@ class Recorder:
 
     def __init__(self):
         self.coverage = coverage.Coverage(config_file=False, branch=True, include=list(map(str, files_in(SOURCES))))
+        self.coverage.set_option("run:core", "ctrace")  # the default records a line only for the first test
         self.seconds = Counter()
         self.failed = set()
 

@@ -259,12 +259,12 @@ def test_nor_while_another_precondition_does(next_loss, scenario, run):
     assert next_loss().endswith("the load of node 1 is unknown")
     scenario.cluster.metrics_down = False
     scenario.refuse("kv_node_liveness", FORBIDDEN)
-    assert "not safe: liveness is not readable" in next_loss()
+    assert "no loss is safe: liveness is not readable" in next_loss()
     scenario.change_pods([1], started=datetime.now(UTC).isoformat())
-    assert "not safe: pod us-east-1/cockroachdb-0 started" in next_loss()
+    assert "no loss is safe: pod us-east-1/cockroachdb-0 started" in next_loss()
     assert next_loss(by_guard="a policy cannot be read").endswith("that `meshproof outage plan` shows")
     stop_disruptions(run, "a write was lost")
-    assert next_loss().endswith("not safe: a write was lost")
+    assert next_loss().endswith("no loss is safe: a write was lost")
 
 
 def test_the_fault_of_a_member_is_not_repeated_as_a_refusal(next_loss, scenario):
