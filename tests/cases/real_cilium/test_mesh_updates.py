@@ -6,6 +6,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
+from meshproof.analysis.routing.mesh_fixes import MeshFixes
 from meshproof.model.advice import FixKind, MeshConnect
 from meshproof.model.facts import (
     Component,
@@ -301,3 +302,13 @@ def test_an_expired_server_certificate_is_found_at_the_default_tier():
     (finding,) = mesh.verdict("MESH-CP-006").violations
     assert finding.subject.endswith("westus")
     assert "clustermesh-apiserver-server-cert" in finding.advice.text
+
+
+def test_a_connection_goes_through_three_nodes_of_a_larger_cluster():
+    mesh = cilium()
+    node = next(node for node in mesh.inventory.nodes if node.region == "westus")
+    nodes = tuple(replace(node, name=f"node-{host}", internal_ip=IPv4Address(f"10.2.1.{host}")) for host in range(4, 8))
+
+    fix = MeshFixes(mesh.plan, replace(mesh.inventory, nodes=nodes)).connect("eastus", "westus")
+
+    assert "ips: [10.2.1.4, 10.2.1.5, 10.2.1.6]" in fix.text

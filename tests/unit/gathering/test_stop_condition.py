@@ -14,11 +14,12 @@ from meshproof.fixtures import environment
 from meshproof.gathering import stop_condition
 from meshproof.gathering.stop_condition import DatabaseWatch, Poll, ServiceSampler, wait_for_degradation
 from meshproof.kube.errors import ProbeError
+from meshproof.model.availability import Problem, State
 from meshproof.model.facts import PodSample, PodState
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet, OutageMode
 from meshproof.model.plan import Canary
 from meshproof.probes.database.interface import SessionError
-from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.probes.runtime.probe_pods import ProbeSet, UnprobedNode
 from meshproof.provision.outages.guard import interrupt_on_termination
 from meshproof.scenarios.survival import runner
 from meshproof.storage.facts import write_outage_state
@@ -271,3 +272,19 @@ def test_the_kills_of_an_outage_between_two_evaluations_are_no_crashes(watch, ru
         end_outage(run)
 
     assert watch(event, start=2) == ""
+
+
+@pytest.mark.parametrize(
+    ("node", "state", "is_down"),
+    [
+        ("database-node", State.NODE_NOT_READY, True),
+        ("database-node", State.KUBELET_SILENT, True),
+        ("database-node", State.NO_SANDBOX, False),
+        ("other-node", State.NODE_NOT_READY, False),
+    ],
+)
+def test_only_a_member_on_a_down_node_spares_the_wait_for_a_baseline(monkeypatch, node, state, is_down):
+    monkeypatch.setattr(stop_condition, "all_database_pods", lambda _: [Mock(region=WEST, node="database-node")])
+    probe_set = Mock(unprobed=(UnprobedNode(WEST, node, Problem(state)),))
+
+    assert stop_condition._has_member_on_down_node(Mock(), probe_set) is is_down
