@@ -61,6 +61,17 @@ _CHECK_STORES = NextCheck(
     "Compare the paths of `--store` with the pod's volumes. Until then, a restart loses its data."
 )
 
+_CHECK_LISTENER = NextCheck(
+    "Read the pod's log to see whether the database listens on that port. Look for a filter in the pod or on its node."
+)
+
+_NEED_SQL_PORT = (
+    *("DB-FORM-001", "DB-FORM-002", "DB-FORM-010", "DB-FORM-011", "DB-FORM-013", "DB-FORM-018", "DB-FORM-022"),
+    *("DB-SURV-012", "NET-POD-022", "NET-FLOW-001", "NET-POL-004"),
+    *("SEC-TLS-001", "SEC-TLS-003", "SEC-TLS-004", "SEC-TLS-006", "SEC-TLS-012", "SEC-TLS-013", "SEC-TLS-015"),
+)
+"""The requirements that can fail because a pod refuses its SQL port."""
+
 AWAITS_INIT = "waiting for cluster initialization"
 """The text in CockroachDB's reply to /health?ready=1 until `cockroach init` has run or the node has joined."""
 
@@ -672,9 +683,10 @@ def test_ready_pods_accept_connections(plan: Plan, workloads: Workloads, databas
                     extend_location(PodRef(pod.region, pod.name), Traffic("TCP", port)),
                     f"to accept connections on port {port}",
                     f"is Ready, but refuses port {port} to the {pluralize(len(nodes), 'node')} that tried",
-                    cause="the database does not listen on that port, or a filter in front of it rejects connections",
                     layer=Layer.AVAILABILITY,
-                    advice=NextCheck("Read the pod's log, and look for a filter for that port in the pod or its node."),
+                    effects=_NEED_SQL_PORT,
+                    symptom_of="NET-POL-005",  # a policy that rejects the port
+                    advice=_CHECK_LISTENER,
                 )
             )
     return conclude(

@@ -415,7 +415,8 @@ def _tunnel_source_sets(plan: Plan, inventory: Inventory, forwarding: Forwarding
     def can_deviate(row: FilterSet) -> bool:
         """Return whether an IP set of allowed tunnel sources needs checking: it is empty or has non-local members.
 
-        A set that lists only nodes of its own cluster cannot be wrong, and differs between nodes.
+        A set that lists only nodes of its own cluster differs between nodes, and is checked only if it overlaps the
+        node CIDR of another region.
         """
         if row.name not in names or row.region not in remote:
             return False

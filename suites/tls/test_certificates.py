@@ -502,7 +502,8 @@ def _mounts_ca(tls: Tls, region: str) -> bool:
 def _is_secret_needed(database: DatabasePlan, tls: Tls, region: str, stem: str) -> bool:
     """Return whether the node Secret or the root client Secret, as selected by `stem`, must exist in a region.
 
-    The node Secret always must. The client Secret must only if the plan names it, or pods mount its deleted key.
+    The node Secret always must. The client Secret must only if it has another name than the default, or if pods mount
+    its deleted key.
     """
     declared = database.client_secret != DatabasePlan.client_secret
     return stem == NODE or declared or _mounts_deleted_root_key(tls, region)

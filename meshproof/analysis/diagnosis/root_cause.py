@@ -579,8 +579,11 @@ def _supplies_values(cause: Violation, step: Violation) -> bool:
 def _link_to_down(cause: Violation, effect: Violation) -> Link:
     """Decide whether `cause` explains `effect`, a violation about a node, pod or workload that is down.
 
-    The only possible causes are a node or a CNI agent that is down, and an IP pool that gives a pod no address.
+    The possible causes are a node or a CNI agent that is down, an IP pool that gives a pod no address, and the
+    requirement that a finding without a state names in `symptom_of`.
     """
+    if effect.state is None and effect.symptom_of == cause.requirement.id and _may_affect(cause, effect):
+        return Link(True, "the effect's finding names it as a possible cause, and they share a path")
     if not cause.is_down:
         return Link(False, "no network fault explains what is down")
     if effect.state is None or cause.effects is not None or cause.regions.isdisjoint(effect.regions):

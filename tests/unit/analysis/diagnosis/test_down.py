@@ -13,6 +13,7 @@ from meshproof.model.subjects import NodeRef, PathRef, PodRef, RegionRef
 from meshproof.model.verdict import Decision, Finding, Status, conclude
 from meshproof.suites.control_plane.test_health import _down_component
 from tests.unit.analysis.diagnosis.causes import causes_of
+from tests.unit.analysis.formation.test_refused_port import CLOSED, CONTROL, judge
 
 A, B, C = map(RegionRef, "abc")
 NODE = NodeRef("a", "a1")
@@ -39,6 +40,21 @@ def causes(findings, topology=None):
 def test_a_network_fault_on_the_pods_paths_explains_only_some_states(state):
     expected = [PODS] if state in BY_NETWORK else [DATABASE, PODS]
     assert causes({DATABASE: down(state), PODS: failed(PathRef(A, B))}) == expected
+
+
+@pytest.mark.parametrize(
+    ("other", "subject", "expected"),
+    [
+        ("NET-POL-005", PathRef(B, A), ["NET-POL-005"]),
+        ("NET-POL-005", PathRef(B, C), [DATABASE, "NET-POL-005"]),
+        ("DB-FORM-010", PathRef(B, A), [DATABASE]),
+        ("SEC-TLS-002", A, [DATABASE, "SEC-TLS-002"]),
+    ],
+)
+def test_a_refused_port_follows_only_from_policy_and_explains_only_what_needs_the_port(other, subject, expected):
+    (refusal,) = judge(CLOSED, CONTROL).findings
+    in_region_a = replace(refusal, subject=PodRef("a", "db-0"))
+    assert causes({DATABASE: in_region_a, other: failed(subject)}) == expected
 
 
 @pytest.mark.parametrize("state", State)
