@@ -15,6 +15,7 @@ from hypothesis.internal.conjecture import providers
 from meshproof.fixtures.workers import usable_cpus, usable_memory
 from meshproof.lab.runtime import speed
 from tests.fork_server import fork_server
+from tests.paths import ROOT
 
 pytest_plugins = ["pytester", "tests.programs", "tests.shared_lab", "tests.snapshot_plugin"]
 collect_ignore = ["clouds", "machines"]  # each has a target of its own
@@ -50,10 +51,13 @@ def pytest_xdist_auto_num_workers():
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "needs_root: `make test-lab` runs it, and `make test` does not")
-    config.addinivalue_line("markers", "scheduled(covered_by): `make test-lab` runs it, but not in `.ci/run`")
+    config.addinivalue_line("markers", "scheduled(covered_by): `.ci/run` leaves it to these paths, relative to tests/")
 
 
 def pytest_itemcollected(item):
+    for mark in item.iter_markers("scheduled"):
+        if missing := [path for path in mark.kwargs["covered_by"] if not (ROOT / "tests" / path).exists()]:
+            raise pytest.UsageError(f"{item.nodeid} relies on tests that do not exist: {', '.join(missing)}")
     if item.nodeid.startswith("tests/lab/"):
         item.add_marker("needs_root")  # the fixture `home` explains why a lab cannot start
         item.add_marker(pytest.mark.timeout(900))  # up to two whole runs and an outage

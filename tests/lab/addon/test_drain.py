@@ -44,7 +44,7 @@ def test_kubernetes_deletes_the_pods_of_a_dead_runner(fleet, kubectl):
     assert poll(remaining, until=lambda names: not names, within=timedelta(minutes=1)) == ""
 
 
-@pytest.mark.scheduled(covered_by="unit/probes/runtime/test_replacement.py and lab/two_regions/test_whole_runs.py")
+@pytest.mark.scheduled(covered_by=["unit/probes/runtime/test_replacement.py", "lab/two_regions/test_whole_runs.py"])
 def test_a_worker_is_drained_during_a_run_and_a_watch(lab, kubectl, tmp_path):
     worker = f"{EAST}-node-3"
     on_worker = f"--field-selector=spec.nodeName={worker}"

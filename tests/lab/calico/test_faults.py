@@ -11,7 +11,7 @@ from tests.paths import ROOT
 pytestmark = pytest.mark.changes_lab
 
 
-@pytest.mark.scheduled(covered_by="cases/edges and lab/calico/test_policy_probing.py")
+@pytest.mark.scheduled(covered_by=["cases/edges", "lab/calico/test_policy_probing.py"])
 def test_trials_kill_faults(trials, faults):
     """The first needs the full port scan. Each would mask, or be masked by, a fault of the next test."""
     batch = trials.run_batch([faults["policy-port-open-in-data-plane"], faults["egress-not-masqueraded"]])

@@ -8,7 +8,7 @@ from meshproof.lab.faults.admin import RunningLabAdmin
 from tests.lab.outages import leftovers
 
 
-@pytest.mark.scheduled(covered_by="unit/scenarios/survival/test_model.py and lab/calico/test_guard.py")
+@pytest.mark.scheduled(covered_by=["unit/scenarios/survival/test_model.py", "lab/calico/test_guard.py"])
 def test_plan_predicts_and_run_refuses(lab, meshproof, tmp_path):
     admin, file, option = (
         RunningLabAdmin(lab.state.name),

@@ -80,7 +80,7 @@ def test_a_dns_rollout_passes_and_is_no_region_loss(lab, admin, tmp_path):
     assert (expecting.returncode, results(tmp_path / "b")[1]) == (11, unknown)
 
 
-@pytest.mark.scheduled(covered_by="unit/scenarios/survival/test_watch.py and the test above")
+@pytest.mark.scheduled(covered_by=["unit/scenarios/survival/test_watch.py", "lab/calico/test_watch.py"])
 def test_a_region_loss_made_by_hand_is_measured_and_fails_a_watch_that_ends_first(lab, admin, tmp_path):
     environment = yaml.safe_load(lab.folder.environment.read_text())
     environment.setdefault("budgets", {})["rejoin"] = "1s"
