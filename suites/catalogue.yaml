@@ -92,7 +92,7 @@ questions:
   ports:
     title: Only {ports}
     essential:
-      NET-POL-011: Database pods accept only the declared sources and ports
+      NET-POL-011: Database pods accept only declared sources and ports
       NET-POL-007: Database pods accept only the declared ports from each other
       NET-POL-005: Database pods reach each other on the declared ports
       NET-POL-012: The declared clients reach the database

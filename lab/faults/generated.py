@@ -46,7 +46,7 @@ def exchange():
         if protocol == "udp":
             sock.send(b"x"), sock.recv(1)
 with ThreadPoolExecutor(4) as pool:
-    print(sum(bool(each.exception()) for each in [pool.submit(exchange) for _ in range(4)]))
+    print(sum(bool(future.exception()) for future in [pool.submit(exchange) for _ in range(4)]))
 """
 
 

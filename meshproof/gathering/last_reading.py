@@ -31,10 +31,22 @@ def latest_reading(run: Run, plan: Plan) -> DatabaseReading | None:
 
     If the database was read before a loss or a crash that the run knows of, the result has a `failure` instead.
     """
-    reading = _read_file(run, _NAME, DatabaseReading) or _reading_of_checks(run, plan)
-    if reading is None:
-        return None
-    return with_losses(reading, read_unreachable(run))
+    if last := _read_file(run, _NAME, DatabaseReading):
+        return with_losses(_with_failed_writes(last, _read_file(run, "database", Database)), read_unreachable(run))
+    first = _reading_of_checks(run, plan)
+    return with_losses(first, read_unreachable(run)) if first else None
+
+
+def _with_failed_writes(last: DatabaseReading, earlier: Database | None) -> DatabaseReading:
+    """Add the writes that failed in the `earlier` facts to the last reading, which itself tries no write."""
+    if last.database is None or earlier is None:
+        return last
+    failed = {gateway.region for gateway in earlier.gateways if gateway.node and gateway.written is False}
+    gateways = tuple(
+        replace(gateway, written=False) if gateway.written is None and gateway.region in failed else gateway
+        for gateway in last.database.gateways
+    )
+    return replace(last, database=replace(last.database, gateways=gateways))
 
 
 def with_losses(reading: DatabaseReading, unreachable: tuple[UnreachableCluster, ...]) -> DatabaseReading:

@@ -36,6 +36,12 @@ def format_list(items: Iterable[object], limit: int = 3) -> Subject:
     return Subject(" and ".join(filter(None, [", ".join(texts[:-1]), *texts[-1:]])), *values)
 
 
+def format_alternatives(names: Iterable[str]) -> str:
+    """Format one or more names as "a, b or c", without leaving any out."""
+    *others, last = names
+    return f"{', '.join(others)} or {last}" if others else last
+
+
 def describe_members(
     members: Collection[NodeKey], population: Iterable[NodeKey], noun: str, ref: type[NodeRef | PodRef] = NodeRef
 ) -> Subject:

@@ -54,7 +54,7 @@ class UnreachableCluster:
         if self.lost:
             return NextCheck(
                 f"Check the machines of {self.region}, its network and your provider's status. "
-                "Until it is back, no restart or drain in another region is safe."
+                "Until it is back, avoid restarts and drains in the other regions."
             )
         return NextCheck(
             f"Check the API server of {self.region} and its etcd, its address in the kubeconfig, and any firewall, "

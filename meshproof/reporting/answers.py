@@ -167,7 +167,8 @@ class _Basis:
     """The requirement results that decide one question of the report, grouped by their effect on the answer.
 
     `violated` omits the advisories. `failed` has the essential requirements that fail the gate without making the
-    answer "no". `holds_except` maps the id of an undecided requirement to the only places where it is unverified.
+    answer "no", and `root_causes` the related ones that fail it and follow from no other violation. `holds_except`
+    maps the id of an undecided requirement to the only places where it is unverified.
     """
 
     question: Question
@@ -175,6 +176,7 @@ class _Basis:
     met: list[RequirementResult]
     undecided: list[RequirementResult]
     failed: list[RequirementResult]
+    root_causes: list[RequirementResult]
     waived: list[RequirementResult]
     advisories: list[RequirementResult]
     violated: list[RequirementResult]
@@ -192,6 +194,7 @@ class _Basis:
         refuting = [row for row in violated if _refutes(row, question)]
         undecided = [row for row in essential if Status.UNDECIDED in row.statuses or row.partial]
         failed = [row for row in essential if row in violated or row.requirement.id in blocking]
+        related = [row for row in violated if row not in essential and row not in refuting]
         waived = [row for row in map(results.row, decisive) if row.verdict is Outcome.WAIVED]
         divisible = [] if question.name == SURVIVAL else undecided  # a quorum is no property of a part
         unverified = {row.requirement.id: _unverified_places(row, results) for row in divisible}
@@ -201,6 +204,7 @@ class _Basis:
             met=[row for row in essential if row.verdict is Outcome.MET],
             undecided=[row for row in undecided if row not in refuting],
             failed=[row for row in failed if row not in refuting and row not in undecided],
+            root_causes=[row for row in related if row.requirement.id in blocking and not row.follows_from],
             waived=[row for row in waived if row in essential or _is_relevant(row, question)],
             advisories=[row for row in rows if row.advisory],
             violated=violated,
@@ -218,7 +222,15 @@ class _Basis:
             return Answer.NOT_TESTED
         if self.undecided:
             return Answer.PARTLY
-        return Answer.YES if self.met else Answer.NOT_TESTED
+        if not self.met:
+            return Answer.NOT_TESTED
+        return Answer.PARTLY if self.root_causes else Answer.YES
+
+    @property
+    def unmet(self) -> tuple[str, ...]:
+        """The ids of the requirements that prevent the answer "yes"."""
+        rows = *self.refuting, *self.failed, *self.root_causes, *self.waived, *self.undecided
+        return tuple(row.requirement.id for row in rows)
 
     @property
     def stated(self) -> RequirementResult | None:
@@ -281,7 +293,7 @@ def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
     answer, sentence = basis.answer, _sentence(basis, run)
     notes, step = list(_notes(basis, run)), _next_step(basis, run)
     if run.database and basis.question.name == SURVIVAL and basis.essential:
-        answer, sentence = _answer_in_incident(basis, run.database, sentence)
+        answer, sentence = _answer_in_incident(basis, run.database, sentence, has_failed=run.has_failed)
         present = "" if run.has_failed else _lower_first(run.database.text)  # a failed run shows it separately
         notes = [present, "waived" if basis.waived else "", _stand_in_note(basis.question, run.stand_ins)]
         step = step if basis.waived and not basis.undecided else ""  # an incident is no time to test an outage
@@ -295,11 +307,13 @@ def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
         notes=tuple(filter(None, notes)),
         step=step,
         requirement=source.requirement.id if source else None,
-        unmet=tuple(row.requirement.id for row in (*basis.refuting, *basis.failed, *basis.waived, *basis.undecided)),
+        unmet=basis.unmet,
     )
 
 
-def _answer_in_incident(basis: _Basis, database: PresentState, sentence: str) -> tuple[Answer, str]:
+def _answer_in_incident(
+    basis: _Basis, database: PresentState, sentence: str, *, has_failed: bool
+) -> tuple[Answer, str]:
     """Return the answer and sentence about survival during an incident: what one more loss would do now.
 
     Well-placed replicas alone do not show that.
@@ -311,7 +325,7 @@ def _answer_in_incident(basis: _Basis, database: PresentState, sentence: str) ->
         return Answer.NO, sentence
     text = database.next_loss or database.headline
     text = text[0].upper() + text[1:]
-    if basis.refuting:
+    if basis.refuting or (has_failed and database.is_next_loss_fatal):
         return Answer.NO, text
     return (Answer.PARTLY if state.quorum.holds or basis.answer is Answer.YES else basis.answer), text
 
@@ -330,17 +344,15 @@ def _with_limits(sentence: str, basis: _Basis, run: _Run) -> str:
         if exempt := database_of(run.plan).single_region:
             sentence += f", apart from {format_list(exempt, limit=len(exempt))}"
     elif nodes := _uncovered_nodes(run.results):
-        sentence = f"Apart from {name_places(nodes)}, {_lower_first(sentence)}"
-        if not (basis.failed or basis.undecided):
-            return sentence
+        sentence = _apart_from(nodes, sentence)
     reason = _reason_for_doubt(basis, is_prediction=is_prediction)
     return f"{reason} {_lower_first(sentence)}" if reason else sentence
 
 
 def _reason_for_doubt(basis: _Basis, *, is_prediction: bool) -> str:
-    """Return a prefix for an answer's sentence, such as "Despite a fault,"; "" if nothing failed or is undecided."""
-    if basis.failed or basis.violated:
-        return "Despite a fault,"
+    """Return a prefix for an answer's sentence, such as "Some tests did not run, but"; "" if none is needed."""
+    if basis.failed or basis.root_causes or any(row in basis.violated for row in basis.undecided):
+        return "A related test failed, but"
     row = basis.worst_undecided
     if row is None:
         return ""
@@ -421,8 +433,12 @@ def _sentence_for_the_rest(template: str, places: Sequence[Place], run: _Run) ->
     if regions < 2:
         return f"No fault was found in what could be checked without {name_places(places)}"
     fields = _sentence_fields(run, regions) | {"nodes": "The checked nodes"}
-    sentence = template.format_map(fields)
-    return f"Apart from {name_places(places)}, {_lower_first(sentence)}"
+    return _apart_from(places, template.format_map(fields))
+
+
+def _apart_from(places: Sequence[Place], sentence: str) -> str:
+    """Limit an answer's sentence to the other places, without suggesting that it is false for `places`."""
+    return f"Apart from {name_places(places)} (unverified), {_lower_first(sentence)}"
 
 
 def _sentence_fields(run: _Run, regions: int) -> dict[str, str]:

@@ -12,7 +12,7 @@ from meshproof.analysis.service.liveness import Liveness, Member
 from meshproof.analysis.service.quorum import Loss, has_system_range
 from meshproof.analysis.service.state import DatabaseState
 from meshproof.model.facts import Database, Gateway, Placement
-from meshproof.model.formatting import format_list, grouped
+from meshproof.model.formatting import format_alternatives, format_list, grouped
 from meshproof.model.plan import Plan
 from meshproof.model.subjects import locate
 from meshproof.model.unreachable import lost_regions
@@ -42,6 +42,14 @@ class PresentState:
         return bool(self.failure or self.state.fault)
 
     @property
+    def is_next_loss_fatal(self) -> bool:
+        """Whether a member is down, and it is certain that the loss of one more member or region stops the database."""
+        liveness = {member.liveness for member in self.state.members}
+        if liveness != {Liveness.READY, Liveness.DEAD} or not self.state.is_next_loss_known:
+            return False
+        return any(loss.is_certain and has_system_range(loss.units) for loss in self.state.losses)
+
+    @property
     def headline(self) -> str:
         """A sentence that says whether the database serves or has a quorum, or why that is unknown."""
         if self.state.database:
@@ -61,8 +69,8 @@ class PresentState:
 
     @property
     def text(self) -> str:
-        """The summary, followed by failed or untried logins, the results of the canaries and the time of reading."""
-        return "; ".join(filter(None, (self.summary, self._missing_logins, self.canaries, self.time)))
+        """The summary, followed by failed or untried SQL, the results of the canaries and the time of reading."""
+        return "; ".join(filter(None, (self.summary, self._sql_problem, self.canaries, self.time)))
 
     @property
     def next_loss(self) -> str:
@@ -75,7 +83,11 @@ class PresentState:
             return f"no loss is safe: {refusal}" if refusal else TOLERATED
         clauses = []
         if units := state.needs_unready:
-            clauses.append(f"without the members that are not ready, {_name_effect(state.plan, units)} would stop")
+            effect = _name_effect(state.plan, units)
+            if state.quorum.holds is None:
+                clauses.append(f"too few members are ready, so {effect} may have stopped")
+            else:
+                clauses.append(f"without the members that are not ready, {effect} would stop")
         if not has_system_range(units):
             clauses.append(_describe_losses(state) if state.is_next_loss_known else "no loss is known to be safe")
             clauses.append(self._obstacle)
@@ -103,13 +115,17 @@ class PresentState:
         return f"read at {read_at.astimezone(UTC):%H:%M:%S} UTC" if read_at else ""
 
     @property
-    def _missing_logins(self) -> str:
-        logins = _logins(self.state, self.state.database) if self.state.database else []
-        if failed := [login.region for login in logins if not login.node]:
-            return f"the SQL login failed in {format_list(failed)}"
+    def _sql_problem(self) -> str:
+        """A clause that says where SQL failed, or else where it was not tried; "" if it worked in all live regions."""
+        database = self.state.database
+        if database is None:
+            return ""
+        logins = _logins(self.state, database)
+        if failure := _describe_sql_failure(database, logins):
+            return failure
         tried = {login.region for login in logins}
         untried = [region for region in _serving_regions(self.state) if region not in tried]
-        return f"SQL was not tried in {format_list(untried)}" if tried and untried else ""
+        return f"SQL was not tried in {format_list(untried)}" if untried else ""
 
     @property
     def _ready_pods(self) -> str:
@@ -141,8 +157,7 @@ def _with_liveness(state: DatabaseState, liveness: Liveness) -> list[Member]:
 def _describe_quorum(state: DatabaseState, database: Database) -> str:
     quorum = state.quorum
     if quorum.holds is None:
-        reported = ", though no member reports an unavailable range" if state.quorum_by_gauges.holds else ""
-        return f"The database's quorum is unknown{reported}"
+        return f"Whether the database serves is unknown, since {quorum.unknown}"
     serving = _serving_regions(state)
     where = _name_part(state.plan, serving)
     if quorum.holds and _has_answered(state, database):
@@ -167,13 +182,24 @@ def _name_part(plan: Plan, regions: Sequence[str]) -> str:
 def _has_answered(state: DatabaseState, database: Database) -> bool:
     """Return whether SQL was tried in a region with a live member, and no login, statement or canary has failed."""
     logins = _logins(state, database)
-    if not logins or any(gap.shows_fault for gap in database.gaps):
+    if not logins or _describe_sql_failure(database, logins):
         return False
     if _describe_partition(state):  # a range can be unavailable to the members that do not reach its leaseholder
         return False
-    if any(not login.node or False in (login.read, login.written) for login in logins):
-        return False
     return not check_canaries(state.plan, database.canaries).violations
+
+
+def _describe_sql_failure(database: Database, logins: Sequence[Gateway]) -> str:
+    """Return a clause on the logins, reads, writes or other statements that failed, the first of these; "" if none."""
+    failed = {
+        "the SQL login": [login.region for login in logins if not login.node],
+        "a read": [login.region for login in logins if login.read is False],
+        "a write": [login.region for login in logins if login.written is False],
+    }
+    for request, regions in failed.items():
+        if regions:
+            return f"{request} failed in {format_list(regions)}"
+    return "a SQL statement failed" if any(gap.shows_fault for gap in database.gaps) else ""
 
 
 def _logins(state: DatabaseState, database: Database) -> list[Gateway]:
@@ -202,7 +228,10 @@ def _describe_members(state: DatabaseState) -> str:
     remarks = []
     for reason, members in grouped((member.reason, member) for member in worst_first).items():
         remarks.append(f"{_name_members(state, members)} {'is' if len(members) == 1 else 'are'} {reason}")
-    return "; ".join(filter(None, (text, *remarks, _describe_partition(state))))
+    problems = "; ".join(filter(None, (*remarks, _describe_partition(state))))
+    if not problems:
+        return text
+    return f"{text}, but {problems}" if live == total else f"{text}; {problems}"
 
 
 def _name_members(state: DatabaseState, members: Sequence[Member]) -> str:
@@ -249,7 +278,7 @@ def _describe_losses(state: DatabaseState) -> str:
         effects = {_name_effect(state.plan, loss.units) for loss in losses}
         units = [unit for loss in losses for unit in loss.units]
         effect = effects.pop() if len(effects) == 1 else f"some of {_name_tables(state.plan, units)}"
-        clauses.append(f"the loss of {' or '.join(_name_targets(state, losses))}{also} {verb} stop {effect}")
+        clauses.append(f"the loss of {format_alternatives(_name_targets(state, losses))}{also} {verb} stop {effect}")
     return ", and ".join(clauses)
 
 

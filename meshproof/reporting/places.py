@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import permutations
 
-from meshproof.model.formatting import format_list, grouped
+from meshproof.model.formatting import format_alternatives, format_list, grouped
 from meshproof.model.subjects import Location, NodeRef, Place, PodRef
 
 RegionPair = tuple[str, str]
@@ -101,7 +101,7 @@ def describe_partition(regions: Sequence[str], results: Mapping[RegionPair, Coll
     if not cut:
         return ""
     if cut == pairs:
-        return f"No pod of {', '.join(regions[:-1])} or {regions[-1]} reaches another cluster"
+        return f"No pod of {format_alternatives(regions)} reaches another cluster"
     others = [results.get(pair, ()) for pair in pairs if pair not in cut]
     sentence = _describe_cut(regions, cut)
     if not all(map(all, others)):
@@ -114,7 +114,9 @@ def describe_partition(regions: Sequence[str], results: Mapping[RegionPair, Coll
 def _describe_cut(regions: Sequence[str], cut: Sequence[RegionPair]) -> str:
     for region in regions:
         targets = [target for source, target in cut if source == region]
-        sentence = f"No pod of {region} reaches {' or '.join(targets)}"
+        if not targets:
+            continue
+        sentence = f"No pod of {region} reaches {format_alternatives(targets)}"
         if len(targets) == len(cut):
             return sentence
         if {pair for pair in cut if pair[0] != region} == {(target, region) for target in targets}:

@@ -44,8 +44,8 @@ class _Field(NamedTuple):
     """A labelled field of the terminal summary, with its items.
 
     Attributes:
-        rows: the most rows per item; 0 for commands and paths, which are neither wrapped nor shortened; None for
-            advice, which is wrapped but never shortened.
+        rows: the most rows per item, at `SCREEN_COLUMNS`; 0 for commands and paths, which are neither wrapped nor
+            shortened; None for advice, which is wrapped but never shortened.
         hint: what is appended to the preceding field if there is no room for this one.
     """
 
@@ -83,7 +83,8 @@ def format_summary(compliance: Compliance, report: str, rerun: str, width: int, 
             screen = screen._replace(answers=[_without_notes(answer, compliance) for answer in answers])
         else:  # as after an error or with an expired waiver: only the notes have the limits of each sentence
             screen = _make_room(screen, essential)
-        screen = screen._replace(has_blank_lines=screen.has_room(essential))
+        wanted = [field for field in fields if field.priority <= _Priority.HIGH or field.hint]
+        screen = screen._replace(has_blank_lines=screen.has_room(wanted))
         if not screen.has_room(essential):
             screen = screen._replace(answers=[answer for answer in screen.answers if answer.figure])
     return screen.lines(_select(fields, screen), width, markup)
@@ -140,13 +141,18 @@ def _make_room(screen: _Screen, fields: Sequence[_Field]) -> _Screen:
 
 
 def _without_notes(answer: AnswerEntry, compliance: Compliance) -> AnswerEntry:
-    """Return an answer without its notes, to save rows. An answer that has no explanatory sentence keeps its notes.
+    """Return an answer without its notes, to save rows.
 
-    So does a survival answer other than "no" after outages: its notes name the lost regions and the unmeasured data.
+    An answer whose tests did not run keeps them, since they say why. So does a survival answer other than "no" after
+    outages: its notes name the lost regions and the unmeasured data.
     """
     if answer.question == SURVIVAL and compliance.outages and answer.answer is not Answer.NO:
         return answer
-    return answer.model_copy(update={"notes": ()}) if answer.figure else answer
+    if answer.figure:
+        return answer.model_copy(update={"notes": ()})
+    if any(compliance.requirement(unmet).verdict is Outcome.INCONCLUSIVE for unmet in answer.unmet):
+        return answer.model_copy(update={"notes": ("No result",)})  # its own notes name only requirement ids
+    return answer
 
 
 def _select(fields: Sequence[_Field], screen: _Screen) -> list[_Field]:
@@ -211,7 +217,9 @@ def format_answers(
 
 def _render(field: _Field, width: int, markup: Markup) -> Iterator[str]:
     label = field.label
-    wrapper = textwrap.TextWrapper(width - _INDENT, max_lines=field.rows, placeholder=" ...", break_on_hyphens=False)
+    columns = width - _INDENT
+    rows = field.rows and field.rows * ceil((SCREEN_COLUMNS - _INDENT) / columns)
+    wrapper = textwrap.TextWrapper(columns, max_lines=rows, placeholder=" ...", break_on_hyphens=False)
     for text in map(escape_controls, field.items):  # findings quote logs and responses from the clusters
         lines = [text] if field.rows == 0 else wrapper.wrap(text)
         for line in lines:
@@ -304,7 +312,7 @@ def _gate_note(compliance: Compliance) -> str:
     if compliance.obstacles and not compliance.has_failing_violation:
         return ""
     if not compliance.has_failing_violation:
-        return f"failed because it requires a verdict, and has none, for {format_list(gate.blocking)}"
+        return f"failed because there is no result for {format_list(gate.blocking)}"
     if cause and not {cause.requirement, *cause.explains}.isdisjoint(gate.blocking):
         return ""
     return f"failed because of {format_list(gate.blocking)}"
@@ -326,7 +334,7 @@ def _causes(compliance: Compliance) -> Iterator[_Field]:
     for heading, cause in others[:1]:
         yield _Field(heading, [f"{cause.requirement}: {_what_is_wrong(cause)}"], None, priority, colour)
         yield _also(cause, _Priority.LOW)
-        yield _advice(cause, _Priority.NORMAL)
+        yield _advice(cause, _Priority.HIGH if compliance.has_failing_violation else _Priority.NORMAL)
     if rest := [_short_name(cause) for _, cause in others[1:]]:
         yield _Field("Other causes", [f"{format_list(rest)}; see the report"], None, priority, colour)
     if violated:
@@ -371,7 +379,7 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
         yield _Field("  violates", [row.id])
     yield _Field(f"  {cause.text_label}", [cause.text], None)
     if cause.step and not cause.is_inferred:  # an inferred step only repeats the likely cause, and sounds certain
-        yield _Field("  setup step", [cause.step.value], None, _Priority.HIGH)
+        yield _Field("  setup step", [f"missing or wrong: {cause.step.value}"], None, _Priority.HIGH)
     yield _Field("  traced", [compliance.traced(cause)], None, _Priority.HIGH)
     yield _advice(cause, _Priority.ALWAYS)
     commands = cause.confirm.splitlines()

@@ -30,6 +30,8 @@ from meshproof.model.plan import Plan
 from meshproof.model.unreachable import lost_regions
 from meshproof.model.verdict import Finding, Findings
 
+_INCOMPLETE_METRICS = "its metrics about ranges are incomplete"
+
 
 @dataclass(frozen=True)
 class Obstacle:
@@ -52,12 +54,14 @@ class Quorum:
         failure: without a quorum, the rest of a sentence that begins with "The database", such as "has no quorum".
         ranges: how many ranges have no quorum or no leader; 0 if that is not known.
         units: the data without a quorum, as far as the placement shows it.
+        unknown: if `holds` is None, why, as a clause that can follow "since".
     """
 
     holds: bool | None
     failure: str = ""
     ranges: int = 0
     units: tuple[Placement, ...] = ()
+    unknown: str = ""
 
 
 @dataclass(frozen=True)
@@ -95,10 +99,10 @@ class DatabaseState:
         For CockroachDB, both replica placement and metrics must show the quorum, and either can show that it is lost.
         """
         if self.database is None:
-            return Quorum(None)
+            return Quorum(None, unknown="it was not queried")
         if has_primary(self.database):
             return self._quorum_of_primary(self.database)
-        by_gauges = self.quorum_by_gauges
+        by_gauges = self._quorum_by_gauges
         is_proven = self._has_placement and self._count.is_proven
         if units := tuple(self._count.unavailable):
             uncounted = count_ranges(self._count.without_live_replica)
@@ -106,28 +110,35 @@ class DatabaseState:
             is_exact = is_proven and by_gauges.holds is not None and ranges == count_ranges(units)
             bound = "" if is_exact else "at least "
             return Quorum(False, f"has no quorum for {bound}{pluralize(ranges, 'range')}", ranges, units)
-        return Quorum(None) if by_gauges.holds and not is_proven else by_gauges
+        if is_proven or not by_gauges.holds:
+            return by_gauges
+        missing = "that enough members reach each other" if self._has_placement else "where its replicas are"
+        return Quorum(None, unknown=f"the run could not see {missing}, though no member reports an unavailable range")
 
     @cached_property
-    def quorum_by_gauges(self) -> Quorum:
+    def _quorum_by_gauges(self) -> Quorum:
         """The quorum according to the metrics of CockroachDB's live nodes, which omit ranges with no live replica."""
         reported = self.database.counts if self.database else ()
         dead = {member.node for member in self._all_members if member.liveness is Liveness.DEAD}
         # An isolated node takes all its ranges for unavailable.
         counts = [count for count in reported if count.node not in dead and count.live_nodes != 0]
-        if not counts:
-            return Quorum(False, "has no quorum") if len(reported) >= count_planned_nodes(self.plan) else Quorum(None)
+        if not counts and len(reported) >= count_planned_nodes(self.plan):
+            return Quorum(False, "has no quorum")
         if unavailable := sum(count.unavailable or 0 for count in counts):
             return Quorum(False, f"has no quorum for {pluralize(unavailable, 'range')}", unavailable)
         may_be_live = [member for member in self.members if member.liveness is not Liveness.DEAD]
-        if len(counts) < len(may_be_live) or any(count.unavailable is None for count in counts):
-            return Quorum(None)
+        if not counts or len(counts) < len(may_be_live):
+            return Quorum(None, unknown="the state of some members' ranges is not known")
+        if any(count.unavailable is None for count in counts):
+            return Quorum(None, unknown=_INCOMPLETE_METRICS)
         leaderless = count_leaderless(counts)
         if leaderless:
             return Quorum(False, f"has no leader for {pluralize(leaderless, 'range')}", leaderless)
-        is_stalled = any(getattr(count, symptom.gauge) for count in counts for symptom in STALLS)
-        if leaderless is None or is_stalled or not any(count.ranges for count in counts):
-            return Quorum(None)
+        for symptom in STALLS:
+            if any(getattr(count, symptom.gauge) for count in counts):
+                return Quorum(None, unknown=f"a member reports {symptom.what}")
+        if leaderless is None or not any(count.ranges for count in counts):
+            return Quorum(None, unknown=_INCOMPLETE_METRICS)
         return Quorum(True)
 
     @property
@@ -175,11 +186,11 @@ class DatabaseState:
         if 2 * len(lost_regions(self.listing.unreachable)) >= len(self.plan.regions):  # its DCS is in every region
             return Quorum(False, "has no quorum")
         if not database.nodes:
-            return Quorum(None)
+            return Quorum(None, unknown="its members could not be listed")
         if faults := check_standbys(database, same_timeline=False).violations:
             return Quorum(False, f"cannot commit, since {faults[0].observed}")
         if database.synchronous is None:  # it is read in a read-write session
-            return Quorum(None)
+            return Quorum(None, unknown="its replication settings could not be read")
         liveness = {member.node: member.liveness for member in self._all_members}
         detached = {link.source for link in database.links if link.healthy is False}
         needed = {NodeRole.PRIMARY: "the primary is not live"}
@@ -192,7 +203,9 @@ class DatabaseState:
             if best is Liveness.DEAD:
                 return Quorum(False, f"cannot commit, since {failure}")
             worst = max(worst, best)
-        return Quorum(None if worst is Liveness.UNKNOWN else True)
+        if worst is Liveness.UNKNOWN:
+            return Quorum(None, unknown="a member that every commit needs may be down")
+        return Quorum(True)
 
     def _obstacles(self) -> Iterator[Obstacle]:
         for cluster in self.listing.unreachable:

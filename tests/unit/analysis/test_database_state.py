@@ -56,6 +56,7 @@ def assess(*, lost=(), silent=(), detached=(), plan=PLAN, **fields):
 def test_the_stand_in_commits_only_with_a_live_primary_and_standby(change, holds, failure):
     quorum = assess(**change).quorum
     assert (quorum.holds, quorum.failure.endswith(failure), bool(quorum.failure)) == (holds, True, bool(failure))
+    assert bool(quorum.unknown) is (holds is None)
 
 
 def test_half_of_the_regions_are_no_majority():

@@ -54,6 +54,24 @@ def store(run, **families):
 
 
 @pytest.mark.parametrize(
+    ("earlier", "headline", "is_named"),
+    [
+        ({"written": True}, "The database serves", False),
+        ({"written": False}, "The database has a quorum", True),
+        ({"written": False, "node": ""}, "The database serves", False),
+    ],
+    ids=["written", "the write failed", "the login failed, and works again"],
+)
+def test_a_last_reading_without_writes_does_not_hide_one_that_failed(scenario, run, earlier, headline, is_named):
+    last = scenario.read()
+    gateway, *others = last.database.gateways
+    store(run, database=replace(last.database, gateways=(replace(gateway, **earlier), *others)))
+    store_last_reading(run, lambda: last, within=TIMEOUT, cancel=Mock())
+    present = scenario.present(latest_reading(run, scenario.plan))
+    assert (present.headline, f"a write failed in {gateway.region}" in present.text) == (headline, is_named)
+
+
+@pytest.mark.parametrize(
     ("change", "is_read"),
     [
         (lambda _: None, False),

@@ -68,7 +68,7 @@ def test_yes_has_the_sentence_of_the_first_essential_requirement_and_no_step():
         "Packets of 1480 bytes fit the planned tunnel",
         "All 3 clusters resolve every database pod",
         "Service resumed in time after a region's loss",
-        "Database pods accept only the declared sources and ports",
+        "Database pods accept only declared sources and ports",
     ]
 
 
@@ -316,7 +316,7 @@ def test_an_answer_says_what_it_rests_on(name, access, untested, evidence):
         ("dns", [], "All 3 clusters"),
         ("dns", [row("NET-DNS-005", Outcome.INCONCLUSIVE)], "Some tests had no result, but all 3 clusters"),
         ("dns", [row("NET-DNS-005", Outcome.NOT_TESTED)], "Some tests did not run, but all 3 clusters"),
-        ("dns", [row("NET-DNS-001", Outcome.VIOLATED)], "Despite a fault, all 3 clusters"),
+        ("dns", [row("NET-DNS-001", Outcome.VIOLATED)], "A related test failed, but all 3 clusters"),
         ("dns", [row("NET-DNS-006", Outcome.WAIVED)], "Waived: a database name"),
         (
             "survival",

@@ -64,8 +64,11 @@ def test_other_pairs_work_only_if_all_their_probes_passed(changed, sentence):
 @pytest.mark.parametrize(
     ("facts", "sentence"),
     [
-        ({"gaps": [EAST, PathRef(WEST, EAST)]}, "Apart from us-east-1, both clusters resolve every database pod"),
-        ({"gaps": [NODE]}, "Apart from us-east-1/n1, all 3 clusters resolve every database pod"),
+        (
+            {"gaps": [EAST, PathRef(WEST, EAST)]},
+            "Apart from us-east-1 (unverified), both clusters resolve every database pod",
+        ),
+        ({"gaps": [NODE]}, "Apart from us-east-1/n1 (unverified), all 3 clusters resolve every database pod"),
         ({"gaps": [EAST, WEST]}, "No result in us-east-1 and us-west-1"),
         ({"gaps": [EAST, "no place"]}, "No result in us-east-1"),
         ({"gaps": [EAST], "examined": 0}, "No result in us-east-1"),
@@ -86,7 +89,12 @@ def test_the_rest_is_claimed_only_with_evidence(facts, sentence):
             Answer.PARTLY,
             "The loss of * would stop the database (* serves in * and *: 2 of 3 members are live; * is down*",
         ),
-        (NodeRole.REPLICA, None, Answer.PARTLY, "*quorum is unknown: 2 of 3*"),
+        (
+            NodeRole.REPLICA,
+            None,
+            Answer.PARTLY,
+            "*serves is unknown, since its replication settings could not be read: 2 of 3*",
+        ),
         (NodeRole.SYNCHRONOUS, True, Answer.NO, "*cannot commit, since there is no synchronous standby: 2 of 3*"),
         (NodeRole.PRIMARY, None, Answer.NO, "*cannot commit, since there is no primary: 2 of 3*"),
     ],
@@ -99,6 +107,25 @@ def test_survival_says_whether_the_stand_in_works(lost, synchronous, word, patte
     found = answer_questions(run, PLAN, database=PresentState(DatabaseState(PLAN, facts)))[4]
     assert found.answer is word
     pytest.LineMatcher([found.text]).fnmatch_lines([pattern])
+
+
+def test_a_failed_run_answers_no_if_a_member_is_down_and_the_next_loss_stops_the_database():
+    facts = read_facts(facts_file(RECORDINGS / "aws-calico/facts", "database"), Database)
+    facts = replace(facts, nodes=tuple(node for node in facts.nodes if node.role is not NodeRole.REPLICA))
+    run, present = results(row("DB-FORM-004", Outcome.VIOLATED)), PresentState(DatabaseState(PLAN, facts))
+    found = answer_questions(run, PLAN, blocking=["DB-FORM-004"], database=present)[4]
+    assert (found.answer, found.figure.endswith("would stop the database")) == (Answer.NO, True)
+
+
+@pytest.mark.parametrize(
+    ("follows_from", "word", "start"),
+    [((), Answer.PARTLY, "A related test failed, but all 3"), (("NET-POD-002",), Answer.YES, "All 3")],
+)
+def test_no_yes_stands_above_a_root_cause_that_belongs_to_its_question(follows_from, word, start):
+    related = replace(row("NET-DNS-001", Outcome.VIOLATED), follows_from=follows_from)
+    found = answer_questions(results(related), PLAN, blocking=["NET-DNS-001"])[3]
+    assert (found.answer, found.figure.startswith(start)) == (word, True)
+    assert found.unmet == (() if word is Answer.YES else ("NET-DNS-001",))
 
 
 @pytest.mark.parametrize(
@@ -163,8 +190,11 @@ def test_an_absent_node_does_not_hide_that_survival_is_predicted_and_that_data_i
 @pytest.mark.parametrize(
     ("changed", "start"),
     [
-        ([], "Apart from us-east-1/n1, all 3"),
-        ([row("NET-DNS-005", Outcome.INCONCLUSIVE)], "Some tests had no result, but apart from us-east-1/n1, all 3"),
+        ([], "Apart from us-east-1/n1 (unverified), all 3"),
+        (
+            [row("NET-DNS-005", Outcome.INCONCLUSIVE)],
+            "Some tests had no result, but apart from us-east-1/n1 (unverified), all 3",
+        ),
     ],
 )
 def test_an_absent_node_does_not_hide_another_gap(changed, start):
@@ -179,10 +209,14 @@ def test_an_absent_node_does_not_hide_another_gap(changed, start):
     [
         ({}, (), "serves: 3 of 3 members are live"),
         ({"node": ""}, (), "has a quorum: 3 of 3 members are live; the SQL login failed in us-east-1"),
-        ({"read": False}, (), "has a quorum: 3 of 3 members are live"),
-        ({"written": False}, (), "has a quorum: 3 of 3 members are live"),
-        (None, (), "has a quorum: 3 of 3 members are live"),
-        ({}, (Gap("", "a query", "timed out", shows_fault=True),), "has a quorum: 3 of 3 members are live"),
+        ({"read": False}, (), "has a quorum: 3 of 3 members are live; a read failed in us-east-1"),
+        ({"written": False}, (), "has a quorum: 3 of 3 members are live; a write failed in us-east-1"),
+        (None, (), "has a quorum: 3 of 3 members are live; SQL was not tried in us-east-1, us-east-2 and us-west-1"),
+        (
+            {},
+            (Gap("", "a query", "timed out", shows_fault=True),),
+            "has a quorum: 3 of 3 members are live; a SQL statement failed",
+        ),
     ],
     ids=["all succeeded", "no login", "no read", "no write", "not tried", "a failed statement"],
 )

@@ -65,6 +65,28 @@ def test_further_findings_are_counted_if_there_is_no_room_to_name_them(tmp_path,
     assert f"Root cause a: {text} violates" in words(format_summary(compliance, "report", "", 120, plain))
 
 
+def test_blank_lines_give_way_to_the_places_of_a_cause(tmp_path):
+    compliance = finished_run(tmp_path, {"SEC-TLS-012": "expired"}).compliance
+    shown = set()
+    for remedy_rows in range(1, ROWS):
+        update = {"also": ("at b",), "remedy": "ten words " * 10 * remedy_rows}
+        cause = compliance.root_cause.model_copy(update=update)
+        lines = format_summary(compliance.model_copy(update={"root_cause": cause}), "report", "", 120, plain)
+        shown.add(("" in lines, "also at b" in words(lines)))
+    assert shown == {(True, True), (False, True), (False, False)}
+
+
+@pytest.mark.parametrize(("outcome", "text"), [(Outcome.INCONCLUSIVE, "No result"), (Outcome.NOT_TESTED, "the note")])
+def test_an_answer_without_a_sentence_repeats_no_requirement_id(tmp_path, outcome, text):
+    compliance = finished_run(tmp_path, {"SEC-TLS-012": "expired"}).compliance
+    first, *others = compliance.requirements
+    update = {"answer": Answer.NOT_TESTED, "figure": "", "notes": ("the note",), "unmet": (first.id,)}
+    answers = [compliance.answers[0].model_copy(update=update)]
+    requirements = [first.model_copy(update={"verdict": outcome}), *others]
+    compliance = compliance.model_copy(update={"answers": answers, "requirements": requirements})
+    assert f"Route exchange  not tested  {text}" in format_summary(compliance, "report", "", 120, plain)
+
+
 def test_a_run_that_fails_without_a_failing_requirement_keeps_the_notes(tmp_path):
     compliance = finished_run(tmp_path).compliance
     waived = compliance.answers[0].model_copy(update={"answer": Answer.PARTLY, "notes": ("waived",)})
@@ -104,6 +126,14 @@ def test_a_narrow_terminal_shows_the_same(tmp_path):
     assert narrow.split() == wide.split()
 
 
+def test_a_narrow_terminal_cuts_nothing_that_a_wide_one_shows(tmp_path):
+    compliance = finished_run(tmp_path, {"NET-ROUTE-008": "no route"}).compliance
+    warning = "long words " * 18 + "end"
+    compliance = compliance.model_copy(update={"gate": compliance.gate.model_copy(update={"warning": warning})})
+    for width in (80, 120):
+        assert warning in words(format_summary(compliance, "report", "", width, plain))
+
+
 def test_an_advisory_is_not_numbered_as_a_root_cause(tmp_path):
     compliance = finished_run(tmp_path, {"NET-POD-002": "lost probes", "SEC-TLS-012": "expired"}).compliance
     gate = compliance.gate.model_copy(update={"blocking": ("NET-POD-002",)})
@@ -137,7 +167,7 @@ def test_a_violation_without_a_cause_says_what_is_wrong(tmp_path):
         (
             "FAILED",
             ("NET-POD-002",),
-            ["Gate          failed because it requires a verdict, and has none, for NET-POD-002"],
+            ["Gate          failed because there is no result for NET-POD-002"],
         ),
         ("FAILED", ("NET-ROUTE-004", "NET-POD-002"), []),
     ],

@@ -380,8 +380,8 @@ def _with_blocking_cause(finding: Finding, flow: ObservedFlow, predictor: Policy
             finding,
             cause=_PATH_BROKEN,
             advice=NextCheck(
-                "The policy objects are correct. Check the packet filters and SNAT rules of both nodes, and that "
-                "the policy engine can identify the source."
+                "The run found no policy that denies it. Check the packet filters and SNAT rules of both nodes, "
+                "and that the policy engine can identify the source."
             ),
         )
     return finding
