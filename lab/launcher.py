@@ -264,9 +264,9 @@ def _container_environment() -> dict[str, str]:
 
 
 def database_engine(profile: str) -> str:
-    """Return the lab's database engine: COCKROACHDB if the user's image directory has it, else POSTGRESQL.
+    """Return COCKROACHDB if the user's image directory has CockroachDB's chart and images, else POSTGRESQL.
 
-    The profile `KUBEADM_OPERATOR` always uses POSTGRESQL.
+    This is the lab's database engine. The profile `KUBEADM_OPERATOR` always uses POSTGRESQL.
 
     Raises:
         ProvisionError: the directory has only some of CockroachDB's chart and images.

@@ -166,7 +166,7 @@ class LabNode:
 
     @property
     def ref(self) -> NodeRef:
-        """The node as findings name it."""
+        """A reference to the node by region and name, for use in findings."""
         return NodeRef(self.region, self.name)
 
     @property

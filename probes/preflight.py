@@ -240,7 +240,10 @@ def _unused_groups(cluster: Cluster, cni: Cni) -> set[str]:
 
 
 def agents_namespace(cluster: Cluster, cni: Cni, *, list_denied: bool = False) -> str:
-    """Return the namespace of the CNI's agents; its default if `list pods` is denied. Raises ApiError."""
+    """Return the namespace of the CNI's agents. Raises ApiError.
+
+    With `list_denied`, which says that RBAC denies `list pods`, return the CNI's default namespace without a request.
+    """
     if cni is not Cni.CALICO_BGP:
         return CILIUM_NAMESPACE if list_denied or cni is Cni.NATIVE else cilium_namespace(cluster)
     return (None if list_denied else calico_namespace(cluster)) or "calico-system"

@@ -43,7 +43,7 @@ def _kubectl_version(handle: ClusterHandle) -> str:
 
 
 def _explain(error: ApiError, handle: ClusterHandle) -> tuple[str, str, str]:
-    """Return the summary, likely cause and remedy."""
+    """Return (summary, likely cause, remedy) for a failed Kubernetes API request; the last two may be ""."""
     if isinstance(error, ApiTlsError):
         return (
             "the API server's certificate cannot be trusted",

@@ -9,7 +9,7 @@ _MODULES = {"aws": ("boto3",), "capture": ("scapy",), "lab": ("aiohttp", "grpcli
 
 
 def has_extra(extra: str) -> bool:
-    """Return whether the extra's packages are installed. Imports none of them."""
+    """Return whether the packages of a pip extra, such as "aws", are installed. Imports none of them."""
     return all(map(find_spec, _MODULES[extra]))
 
 
@@ -28,7 +28,7 @@ def require_extra(extra: str) -> None:
 
 
 def extras_for(environment: Environment) -> list[str]:
-    """Return the extras that a complete run on this environment uses."""
+    """Return the names of the pip extras, such as "aws", that a complete run on this environment uses."""
     provider, outages = environment.provider.kind, environment.outages.cloud
     used = {
         "aws": "aws" in (provider, environment.underlay.cloud_facts) or (outages and outages.account),

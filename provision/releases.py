@@ -63,7 +63,7 @@ def release_of(version: str) -> KubernetesRelease:
 
 
 def end_of_life_warning(release: KubernetesRelease, today: date) -> str:
-    """Return one line if the release is past its end of life, and otherwise an empty string."""
+    """Return a one-line warning if the release is past its end of life, and otherwise ""."""
     if today <= release.end_of_life:
         return ""
     return f"Kubernetes {release.name} reached its end of life on {release.end_of_life}"

@@ -66,7 +66,7 @@ class StepError(ProvisionError):
         self.tail = log.read_text(encoding="utf-8", errors="replace").splitlines()[-LOG_TAIL_LINES:]
 
     def __str__(self) -> str:
-        """Return the error, the log's path and its end."""
+        """Return the error message, followed by the path and the last lines of the step's log."""
         return "\n".join([super().__str__(), f"  {'log':<8}  {self.log}", *(f"    | {line}" for line in self.tail)])
 
 

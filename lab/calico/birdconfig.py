@@ -73,7 +73,10 @@ def node_sessions(cluster: CalicoCluster, node: CalicoNode) -> tuple[SessionConf
 
 
 def render(cluster: CalicoCluster, node: CalicoNode, tunnel_nodes: Iterable[CalicoNode]) -> str:
-    """Return the contents of bird.cfg. `tunnel_nodes` are the nodes of all clusters."""
+    """Return the contents of a node's bird.cfg.
+
+    `tunnel_nodes` are the nodes of all clusters, which this node reaches through the IP-in-IP tunnel.
+    """
     blocks = [block.cidr for block in cluster.blocks if block.node == node.name]
     parts = [
         _preamble(node),
@@ -87,7 +90,10 @@ def render(cluster: CalicoCluster, node: CalicoNode, tunnel_nodes: Iterable[Cali
 
 
 def _peerings(cluster: CalicoCluster, node: CalicoNode, *, specific: bool) -> Iterator[SessionConfig]:
-    """Yield the sessions of BGPPeers that select the node, and reverse peerings for those that target it."""
+    """Yield a node's BGP sessions from BGPPeers: node-specific ones if `specific` is set, and else global ones.
+
+    If a BGPPeer applies to the node, the node peers with its targets. If it targets the node, the node peers back.
+    """
     prefix = "Node" if specific else "Global"
     passwords = dict(cluster.passwords)
     for peer in cluster.peers:

@@ -78,7 +78,7 @@ def remote_log_name(name: str) -> str:
 
 
 def objects(region: LabRegion, version: str) -> list[KubeObject]:
-    """Return the RBAC objects and the Installation. `version` is Calico's image tag."""
+    """Return Calico's RBAC objects and the Tigera operator's Installation object. `version` is Calico's image tag."""
     return [*_rbac_objects(), _installation(region, version)]
 
 

@@ -234,7 +234,7 @@ async def _sync_remote(
 async def _watch(
     client: ApiClient, resource: Resource, version: str, on_event: Callable[[Resource, ChangeKind, KubeObject], None]
 ) -> None:
-    """Watch a resource from `version`, resuming until a request raises ApiError."""
+    """Call `on_event` for each change to a resource after resourceVersion `version`, until an ApiError is raised."""
     while True:
         async for change in client.watch(resource, version):
             version = change.object["metadata"]["resourceVersion"]

@@ -79,7 +79,10 @@ def allocate(spec: BlockSpec, ordinal: int, owner: AllocationOwner) -> None:
 
 
 def release(spec: BlockSpec, handle: str) -> None:
-    """Release all IPs of a handle. As in Calico, they go to the end of the free list."""
+    """Free the IPs in an IPAMBlock's `spec` that are allocated to `handle`, the IPAM ID of their owner.
+
+    As in Calico, they go to the end of the free list.
+    """
     attributes = list(spec.get("attributes") or ())
     freed = list(ordinals(spec, handle))
     for ordinal in freed:
@@ -198,7 +201,7 @@ class Ipam:
                 self._edit(block, partial(allocate, ordinal=int(address) - int(block.cidr[0]), owner=owner))
 
     def release(self, handle: str) -> None:
-        """Release all IPs of a handle."""
+        """Free all IPs that are allocated to `handle`, the IPAM ID of a pod."""
         for block in self._blocks.values():
             if next(ordinals(block.spec, handle), None) is not None:
                 self._edit(block, partial(release, handle=handle))
@@ -241,7 +244,10 @@ class Ipam:
                     return
 
     async def _claim(self, node: str, cidr: IPv4Network) -> bool:
-        """Claim a block and wait until its affinity is in the cache. Return False if the block already exists."""
+        """Create the IPAM block `cidr` for a node and return True, or return False if the block already exists.
+
+        After creating it, wait until its BlockAffinity is in the cache.
+        """
         name = block_name(cidr)
         try:
             stored = await self._client.create(IPAM_BLOCKS, empty_block(node, cidr))

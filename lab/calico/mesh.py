@@ -105,7 +105,10 @@ class CalicoWatch:
         return next(iter(parsed), FelixConfiguration())
 
     def _passwords(self) -> tuple[tuple[SecretKeyRef, str], ...]:
-        """Return the BGP passwords, or none if the kernel lacks TCP MD5, so that sessions still come up."""
+        """Return (Secret key reference, BGP password) pairs.
+
+        Return none if the kernel lacks TCP MD5, so that BGP sessions still come up.
+        """
         if not supports_tcp_md5():
             return ()
         return tuple(pair for pairs in read_all(read_passwords, self._secrets, log.warning) for pair in pairs)

@@ -65,7 +65,9 @@ def _query(socket: Path, classes: Sequence[str]) -> KubeObject:
 
 
 def build_status(classes: Sequence[str], status: str, protocols: str, routes: str) -> KubeObject:
-    """Build the `status` of a CalicoNodeStatus, with the requested `classes`, from the output of `birdcl`.
+    """Build the `status` of a CalicoNodeStatus, with the sections named in `classes`: "Agent", "BGP" or "Routes".
+
+    `status`, `protocols` and `routes` are the outputs of the corresponding `birdcl show` commands.
 
     Raises:
         ValueError: a route is from a protocol with an unknown name. Calico then writes no status either.

@@ -90,10 +90,10 @@ def remote_prefixes(cluster: str) -> tuple[str, ...]:
 
 
 async def adopt_lease(client: EtcdClient) -> tuple[int, Mapping[str, bytes | None]]:
-    """Return an etcd lease to write with, and the values under cilium/ by key. Raises EtcdError.
+    """Return (ID of the etcd lease to write with, current value of each key under cilium/). Raises EtcdError.
 
-    The live lease with the most keys is reused. A key that is not on the returned lease could expire, so its value is
-    given as None, which makes the caller rewrite it.
+    The live lease with the most keys is reused, or else a new one is granted. A key that is not on the returned lease
+    could expire, so its value is given as None, which makes the caller rewrite it.
     """
     rows = (await client.get_prefix("cilium/")).items
     for lease, _ in Counter(row.lease for row in rows if row.lease).most_common():

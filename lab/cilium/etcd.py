@@ -55,7 +55,7 @@ class RangeResult:
 
 @dataclass(frozen=True)
 class KeyEvent:
-    """A put, or a delete if `value` is None."""
+    """An etcd watch event: `key` was set to `value`, or deleted if `value` is None."""
 
     key: str
     value: bytes | None
@@ -118,7 +118,7 @@ class EtcdClient:
         return await self._range(prefix, prefix_end(prefix))
 
     async def put(self, key: str, value: bytes, lease: int = 0) -> None:
-        """Write a key."""
+        """Set an etcd key to `value`. The key expires with the lease whose ID is `lease`; 0 means never."""
         await self._call("KV/Put", key=key.encode(), value=value, lease=lease)
 
     async def delete(self, key: str) -> int:

@@ -71,7 +71,7 @@ def synced_prefix(cluster: str) -> str:
 
 
 def synced_key(cluster: str, kind: str) -> str:
-    """Return the canary key that marks `kind`, one of `STATE_PREFIXES`, as fully synced."""
+    """Return the kvstore key that marks a cluster's export of `kind`, one of `STATE_PREFIXES`, as complete."""
     return synced_prefix(cluster) + kind
 
 

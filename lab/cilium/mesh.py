@@ -179,7 +179,10 @@ def _is_agent(pod: KubeObject) -> bool:
 
 
 def _container_key(pod: KubeObject | None) -> tuple[str, str] | None:
-    """Return a key that changes with each restart of the agent's container, or None while it is not running."""
+    """Return (pod UID, "CONTAINER_ID/RESTART_COUNT") of the agent's container, or None while it is not running.
+
+    The value changes with each restart of the container. A terminating pod counts as not running.
+    """
     if pod is None or pod["metadata"].get("deletionTimestamp"):
         return None
     for status in (pod.get("status") or {}).get("containerStatuses") or ():

@@ -67,7 +67,7 @@ class IpcacheRecord:
 
 @dataclass(frozen=True)
 class IdentityEntry:
-    """A security identity."""
+    """A Cilium security identity: its number and its labels."""
 
     id: int
     labels: Labels

@@ -112,7 +112,7 @@ def custom_resource_definition(
 
 
 def sample_pod(node: LabNode, number: int) -> KubeObject:
-    """Return an idle pod on the node."""
+    """Return the manifest of an idle pod that is bound to the node. `number` is the last part of the pod's name."""
     spec = {
         "automountServiceAccountToken": False,
         "containers": [{"name": "pause", "image": PAUSE_IMAGE}],

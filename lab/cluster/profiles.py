@@ -77,6 +77,6 @@ PROFILES: Mapping[str, Profile] = {
 
 
 def profile_of(topology: LabTopology) -> Profile:
-    """Return the lab profile of a topology, with no stand-ins listed if the lab runs the real CNI."""
+    """Return the lab profile of a topology. Its list of simulated components is empty if the lab runs the real CNI."""
     profile = PROFILES[topology.profile]
     return replace(profile, stand_ins=()) if topology.real_cni else profile

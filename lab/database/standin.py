@@ -131,7 +131,7 @@ def configuration(plan: DatabasePlan, region: str, ordinal: int, dcs_endpoint: s
 
 
 def _dynamic_configuration(pods_per_region: int) -> dict[str, Any]:
-    """Return the cluster-wide configuration that bootstrap writes to the DCS."""
+    """Return Patroni's cluster-wide configuration, which Patroni writes to etcd when it bootstraps the cluster."""
     return {
         **_TIMERS,
         "maximum_lag_on_failover": 1 << 20,

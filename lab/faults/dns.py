@@ -145,7 +145,7 @@ def _pod_fqdn(region: LabRegion) -> str:
 
 
 def _in_block(region: LabRegion, pattern: str, replacement: str) -> CorefileEdit:
-    """Return an edit that substitutes a regular expression within the server block of a region's zone."""
+    """Return a Corefile edit that replaces the regular expression `pattern` in the server block of a region's zone."""
     block = re.compile(rf"^{re.escape(_zone(region))}:53 {{.*?^}}\n", re.MULTILINE | re.DOTALL)
     return lambda text: block.sub(lambda match: re.sub(pattern, replacement, match[0]), text)
 

@@ -13,7 +13,7 @@ from meshproof.model.plan import Cni
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield a fault that closes a flow which must be open, and one that opens a flow which must be closed."""
+    """Yield a fault that blocks traffic which must be allowed, and one that allows traffic which must be blocked."""
     region, table = lab.regions[-1], CALICO_TABLE if lab.cni is Cni.CALICO_BGP else CILIUM_TABLE
     yield Fault(
         name="open-flow-rejected",

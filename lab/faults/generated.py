@@ -162,9 +162,10 @@ class _Choice:
         yield ip_add(self._location, "rule", f"{selectors} lookup {table}")
 
     def _nft_rule(self, sender: LabNode, receiver: LabNode, header_length: int) -> str:
-        """Return the nftables rule that applies the action to packets with an IP header of `header_length` bytes.
+        """Return the nftables rule that applies the fault's `action`, such as "drop", from `sender` to `receiver` pods.
 
-        It matches header fields by offset, which also works inside the tunnel.
+        It matches packets with an IP header of `header_length` bytes. It finds header fields by offset, which also
+        works inside the tunnel.
         """
         tunnel = tunnel_of(self.lab) if self.hop is Hop.NETWORK else None
         start = 0 if tunnel is None else 50 if tunnel.port else 20

@@ -249,20 +249,20 @@ class Fault:
 
     @property
     def harm(self) -> tuple[str, ...]:
-        """The ids of the requirements that must fail the default gate to show that the fault does harm.
+        """The ids of the requirements whose violation must fail a default run, as proof that the fault does real harm.
 
-        `HARM_SHOWN_BY` lists them for the faults whose own `requirement` may give only an advisory.
+        `HARM_SHOWN_BY` lists them for the faults whose own `requirement` may give only an advisory; others have none.
         """
         return tuple(harm for harm, names in HARM_SHOWN_BY.items() if self.name in names.split())
 
     @property
     def is_harmful(self) -> bool:
-        """Whether the fault must fail the default gate."""
+        """Whether a meshproof run with the default --gate level must fail while this fault is injected."""
         return not any(self.name in names.split() for names in HARMLESS.values())
 
     @property
     def must_violate(self) -> tuple[str, ...]:
-        """The requirements that the fault must violate: `requirement` and `harm`."""
+        """The ids of the requirements that a run must report as violated under this fault: `requirement` and `harm`."""
         return tuple(dict.fromkeys((self.requirement, *self.harm)))
 
     @property
@@ -277,10 +277,10 @@ class Fault:
         return frozenset() if "" in nodes else nodes
 
     def is_placed(self, violations: Sequence[Finding]) -> bool:
-        """Return whether the violations report the fault in the right place.
+        """Return whether the reported violations name the place where the fault was injected.
 
-        If `place` is set, they must all have the same subject, which matches it. Otherwise they must mention one of the
-        fault's `regions`, if it has any.
+        If `place` is set, all violations must have the same subject, and that subject must match `place`. Otherwise
+        they must mention one of the fault's `regions`, if it has any.
         """
         if self.place:
             subjects = {finding.subject for finding in violations}

@@ -189,7 +189,8 @@ class Reference:
     def _count_members(self, regions: Sequence[LabRegion]) -> int:
         """Count the database members that most Patroni instances in `regions` list as running, and that answer a query.
 
-        A member outside `regions`, whose API server does not respond, cannot be queried. It counts if it is listed.
+        `regions` are those whose API servers respond. A member in another region cannot be queried, so it counts if it
+        is listed as running.
         """
         votes: Counter[str] = Counter()
         views = 0

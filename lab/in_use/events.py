@@ -47,7 +47,7 @@ class Action(Protocol):
     """An ordinary change to a cluster, from which it recovers by itself."""
 
     def apply(self, admin: LabAdmin, region: LabRegion, random: Random) -> str:
-        """Start the change and describe it. Raises FaultError if it is not possible now."""
+        """Start the change in a region and return a description of it. Raises FaultError if it is not possible now."""
 
 
 @dataclass(frozen=True)

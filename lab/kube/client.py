@@ -70,7 +70,7 @@ class Conflict(ApiError):  # noqa: N818
 
 
 class AlreadyExists(Conflict):
-    """409: there is an object of this name."""
+    """HTTP 409 from the API server: an object with the same name already exists."""
 
 
 class Gone(ApiError):  # noqa: N818
@@ -384,7 +384,7 @@ class Reflector:
 
 
 async def synced(*reflectors: Reflector) -> None:
-    """Wait until every reflector has its first list."""
+    """Wait until every reflector has filled its cache from its initial list request."""
     for reflector in reflectors:
         await reflector.synced.wait()
 

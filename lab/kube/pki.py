@@ -23,7 +23,10 @@ def create_cluster_pki(folder: Path, region: str) -> ClusterPki:
 
 
 def write_kubeconfig(path: Path, folder: Path, servers: Mapping[str, str], identity: ApiIdentity) -> None:
-    """Write a kubeconfig with mode 0600 and one context per region; `servers` maps regions to API server URLs."""
+    """Write a kubeconfig for `identity` to `path`, with mode 0600 and one context per region.
+
+    `servers` maps regions to API server URLs. `folder` has a directory with the CA and tokens of each region.
+    """
     clusters, users = [], []
     for region, server in servers.items():
         pki = ClusterPki(folder / region)

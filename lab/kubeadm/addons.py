@@ -115,7 +115,7 @@ def _required_images(component: Component, chart: Path | None) -> tuple[str, ...
 
 
 def _find_crd_chart(operator: Path) -> Path | None:
-    """Return the archive of Calico's CRDs that has the version of the operator's chart."""
+    """Return the Calico CRD chart in the same directory and version as the operator's chart `operator`, or None."""
     for name in (calico.CRD_CHART, calico.NATIVE_CRD_CHART):
         if (archive := operator.with_name(operator.name.replace(calico.CHART.name, name))).exists():
             return archive
@@ -157,7 +157,7 @@ def pull(topology: LabTopology, progress: Progress) -> Path:
 
 
 def _downloads(component: Component, helm: Path, target: Path) -> Iterator[tuple[str, list[str]]]:
-    """Yield the name of each file of a component, and the command that writes it to `target`."""
+    """Yield (file name, command that downloads the file into `target`) for a component's chart and each image."""
     chart = component.chart
     source = (chart.name, f"--repo={chart.repository}", f"--version={chart.version}")
     yield component.chart_file, [str(helm), "pull", *source, f"--destination={target}"]

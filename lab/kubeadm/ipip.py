@@ -29,9 +29,9 @@ _MAX_PACKET, _BUFFER_BYTES = 1 << 16, 1 << 24
 
 
 def next_hops(table: str) -> Callable[[bytes], str | None]:
-    """Return a longest prefix match over the routes through `tunl0` in `table`, the text of /proc/net/route.
+    """Return a function that maps a packed destination IP to its tunnel endpoint, or to None if it has no route.
 
-    The function maps a packed destination address to the gateway, which is the outer destination.
+    The endpoint is the gateway of the longest matching route through `tunl0` in `table`, the text of /proc/net/route.
     """
     rows = (line.split() for line in table.splitlines())
     routes = [(int(row[1], 16), int(row[7], 16), int(row[2], 16)) for row in rows if row[0] == DEVICE]

@@ -50,7 +50,7 @@ def _service_labels(plan: DatabasePlan) -> dict[str, str]:
 
 
 def _port_name(port: KubeObject) -> str:
-    """Return the CockroachDB operator's name for a port: "sql" for "grpc" (its separate RPC port), else unchanged."""
+    """Return a port's name, with "grpc" changed to "sql", since the CockroachDB operator's RPC port is separate."""
     return "sql" if port["name"] == "grpc" else str(port["name"])
 
 

@@ -24,7 +24,7 @@ def power_on(nodes: Iterable[LabNode]) -> str:
 
 
 def node_roots(nodes: Iterable[LabNode]) -> dict[str, Path]:
-    """Return the root directory of each running node, by name. It changes with every boot."""
+    """Return the host path of each running node's root directory, by node name. The path changes with every boot."""
     pids = {node.name: host_tree(node.name) / "pid" for node in nodes}
     return {
         name: Path("/proc", pid, "root")

@@ -95,7 +95,10 @@ def check_native_node(topology: LabTopology, node: LabNode) -> None:
 
 @contextmanager
 def _client(node: LabNode, kind: int, failure: str) -> Iterator[socket.socket]:
-    """Open a socket on a node. An OSError in the block becomes a NotReadyError that starts with `failure`."""
+    """Yield a socket of type `kind`, such as SOCK_STREAM, in a node's network namespace.
+
+    An OSError in the block becomes a NotReadyError whose message starts with `failure`.
+    """
     with netns.open_socket(node.netns, socket.AF_INET, kind) as client:
         client.settimeout(_RESPONSE_TIMEOUT_S)
         try:
@@ -105,7 +108,10 @@ def _client(node: LabNode, kind: int, failure: str) -> Iterator[socket.socket]:
 
 
 def check_routes(node: LabNode, expected: Sequence[IPv4Network]) -> None:
-    """Raise NotReadyError unless the node's main routing table has a route other than a reject route to each prefix."""
+    """Raise NotReadyError if the node's main routing table lacks a route to a prefix in `expected`.
+
+    Reject routes, such as `unreachable`, do not count.
+    """
     with netns.inside(node.netns):
         rows = [line.split() for line in Path("/proc/thread-self/net/route").read_text().splitlines()[1:]]
     routes = {

@@ -54,7 +54,7 @@ def security_group(topology: LabTopology, region: LabRegion) -> SecurityGroup:
 
 
 def peering_name(topology: LabTopology, region: str, other: str) -> str:
-    """Return a peering's name in `region`: AWS has one name per peering, Azure one per side."""
+    """Return the name in `region` of its VPC peering with `other`. AWS has one name per peering, Azure one per side."""
     if topology.cloud == AZURE:
         return f"{region}-{other}-peer"
     first, second = sorted((region, other), key=[listed.name for listed in topology.regions].index)

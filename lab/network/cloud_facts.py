@@ -80,7 +80,7 @@ class RouterState:
 
     @cached_property
     def subnets(self) -> tuple[IPv4Network, ...]:
-        """The prefixes on the subnet bridge."""
+        """The CIDRs of the VPC's subnets, read from the addresses of the router's bridge to the nodes."""
         return self.addresses.get(SUBNET_BRIDGE, ())
 
     @cached_property
@@ -96,7 +96,7 @@ class RouterState:
 
     @cached_property
     def ports(self) -> tuple[str, ...]:
-        """The bridge ports of the instances."""
+        """The names of the router's bridge ports, to which the instances (nodes) are attached."""
         return tuple(name for name, link in self.links.items() if link.get("master") == SUBNET_BRIDGE)
 
     @cached_property
@@ -145,7 +145,10 @@ def read_state(region: str, output: str) -> RouterState:
 
 
 def networks(cloud: str, states: Sequence[RouterState]) -> CloudNetworks:
-    """Convert router states to facts in the terms of `cloud` (AWS or AZURE); unsupported rules become gaps."""
+    """Describe the lab's VPC routers as the VPCs, routes, peerings and security groups of `cloud` (AWS or AZURE).
+
+    A security group with an unsupported nftables rule is left out, and listed in `gaps` as not observed.
+    """
     vpc_cidrs = {state.region: state.vpc_cidrs[0] for state in states if state.vpc_cidrs}
     groups, gaps = [], []
     for state in states:
@@ -202,10 +205,10 @@ def _route(state: RouterState, route: Json) -> CloudRoute:
 
 
 def _peering_ends(cloud: str, state: RouterState, vpc_cidrs: Mapping[str, IPv4Network]) -> Iterator[PeeringEnd]:
-    """Yield a VPC router's side of each peering. A link set down on one side stands for a peering not accepted there.
+    """Yield a VPC router's side of each VPC peering, with the state that `cloud` would report.
 
-    For such a peering, AWS reports both sides as pending. Azure omits the side that is down, and reports the other as
-    Initiated.
+    A link that is set down on one side simulates a peering that this side has not accepted. AWS then reports both sides
+    as pending. Azure omits the side that is down, and reports the other as Initiated.
     """
     for device in state.peerings:
         allows_traffic: bool | None = None

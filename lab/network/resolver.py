@@ -14,7 +14,10 @@ RESOLV_CONF = f"nameserver {RESOLVER}\n"
 
 
 def serve(name: str) -> None:
-    """Replace this process with dnsmasq in the `internet` namespace, resolving only `name`, to the egress target."""
+    """Replace this process with a dnsmasq in the `internet` network namespace that resolves only the host `name`.
+
+    The answer is the address of the lab's egress target.
+    """
     options = {
         "conf-file": os.devnull,
         "host-record": f"{name},{EGRESS.address}",

@@ -128,7 +128,11 @@ def thaw(groups: Iterable[Path]) -> None:
 
 
 def _prepare_host(nodes: int, originals: TextIO) -> None:
-    """Enable the controllers of cgroup v2, and raise the limit of inotify instances, which is 128 on many hosts."""
+    """Enable the controllers of cgroup v2, and raise the limit of inotify instances, which is 128 on many hosts.
+
+    The limit is raised only if it is too low for this many `nodes`. The values that undo each change are written to
+    `originals`.
+    """
     delegated = ROOT / "cgroup.subtree_control"
     if delegated.exists():
         for controller in sorted(_V2_CONTROLLERS - _words(delegated)):

@@ -52,7 +52,10 @@ def sudo_command() -> str:
 
 
 def programs(*users: str) -> dict[str, list[str]]:
-    """Return {program: its Debian packages} for the programs that programs.txt lists for `users`, such as "lab"."""
+    """Return {program: its Debian packages} for the programs that parts of the project need, per programs.txt.
+
+    `users` names those parts, such as "lab".
+    """
     rows = map(str.split, Path(__file__).with_name("programs.txt").read_text().splitlines())
     needed = (row for row in rows if row and set(row[0].split(",")) & set(users))
     return {name: row[2:] for row in needed for name in row[1].split("|")}

@@ -70,7 +70,10 @@ class Netlink:
         self.ip.link("set", index=index, state="up", **attributes)
 
     def set_route(self, destination: object, device: str = "", via: object = None, **attributes: object) -> None:
-        """Add or replace a route, with the defaults of `ip route add`, which restores routes after a fault."""
+        """Add or replace a route to `destination` through `device`, the gateway `via`, or both.
+
+        The defaults are those of `ip route add`, because that command restores the routes after a fault.
+        """
         route: dict[str, object] = {"dst": str(destination), "proto": "boot"}
         if device:
             route |= {"oif": if_nametoindex(device), "scope": "universe" if via else "link"}

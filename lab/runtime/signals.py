@@ -36,9 +36,10 @@ def processes(prefixes: Sequence[str]) -> dict[int, str]:
 
 
 def send(number: signal.Signals, prefixes: Sequence[str]) -> dict[int, str]:
-    """Send SIGSTOP to the running, or SIGCONT to the stopped processes; return their earlier state letters by PID.
+    """Send SIGSTOP to the running processes, or SIGCONT to the stopped ones, in some network namespaces.
 
-    `prefixes` selects the processes by the name of their network namespace.
+    `prefixes` selects the namespaces by the start of their names. Return {PID: state letter before the signal} for
+    the processes that were signalled.
     """
     stopping = number is signal.SIGSTOP
     pending = {pid: state for pid, state in processes(prefixes).items() if (state == _STOPPED) != stopping}
@@ -68,7 +69,7 @@ def _is_pause(status: dict[str, str]) -> bool:
 
 
 def main() -> None:
-    """Send the command line's signal (STOP or CONT) to the processes in the network namespaces with its prefixes.
+    """Stop or resume the processes in some network namespaces. The arguments are STOP or CONT, then name prefixes.
 
     Repeat until the signal has reached all processes, including new ones; exit with 1 on timeout.
     """

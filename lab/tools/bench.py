@@ -230,7 +230,10 @@ class Bench:
                 yield samples, {"init_s": timing.wall_s, "init_cpu_s": timing.cpu_s, "init_mb": timing.peak_mb}
 
     def serial(self) -> Measurements:
-        """Count the requests that each tree's observers send to simulated agents: in sequence, and in total."""
+        """Count the requests to simulated agents that gathering facts takes: those sent one after another, and all.
+
+        The baseline, if any, and the working tree are each measured.
+        """
         script = (CURRENT.root / "tests/unit/probes/serial_requests.py").read_text()
         for checkout, samples in self._trees():
             counts = json.loads(checkout.run(checkout.python, "-c", script, str(SCALE_NODES)).output)
@@ -256,9 +259,9 @@ class Bench:
             yield samples, {"events_repeated_probes": run.counts["repeated"], "events_exit": run.report["run"]["exit"]}
 
     def scale(self) -> Measurements:
-        """Write a synthetic recording of a large mesh and replay it in one process. The replay must pass.
+        """Measure the time and memory to write a synthetic recording of a large mesh and replay it in one process.
 
-        Raises BenchError.
+        Raises BenchError if the replay does not pass.
         """
         for cni, profile in SCALE_PROFILES.items():
             areas = (*NETWORK_AREAS, "NET-POL") if profile == AWS_CALICO else NETWORK_AREAS
@@ -287,7 +290,10 @@ class Bench:
             yield self.after, {f"scale_{cni}_{unit}": value for unit, value in sample.items()}
 
     def gather(self) -> Measurements:
-        """Run the observers of the routing tables against replayed responses of a large mesh, and write the facts."""
+        """Measure the time, memory and requests for gathering and writing the routing tables of a large mesh.
+
+        The mesh's responses are replayed. A second run with half the nodes shows how the requests grow.
+        """
         run = partial(CURRENT.run, CURRENT.python, "-c", WITH_PEAK, "-m", "tests.unit.probes.replayed_mesh")
         for cni, profile in SCALE_PROFILES.items():
             timings = [run(profile, str(nodes)) for nodes in (SCALE_NODES // 2, SCALE_NODES)]
@@ -396,7 +402,10 @@ def _replay_policy_checks(checkout: Checkout, *, pods: int) -> tuple[Timing, dic
 
 
 def changed_verdicts(before: Mapping[str, str], after: Mapping[str, str]) -> dict[str, tuple[str, str]]:
-    """Return (before, after) by requirement if its verdict has changed, or is now violated or inconclusive."""
+    """Return {requirement id: (verdict before, verdict after)} for the verdicts that changed or now fail.
+
+    A verdict fails if it is violated or inconclusive. A requirement that one side lacks is "absent" there.
+    """
     pairs = {name: (before.get(name, "absent"), after.get(name, "absent")) for name in {**before, **after}}
     return {name: (old, new) for name, (old, new) in pairs.items() if (name in before and old != new) or new in FAILED}
 
@@ -435,7 +444,7 @@ def as_data(bench: Bench, host: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def with_earlier_results(data: dict[str, Any], path: Path) -> dict[str, Any]:
-    """Return `data` plus the metrics that it lacks and the earlier `bench.json` at `path` has.
+    """Return `data`, the content of a new `bench.json`, with its missing metrics taken from the earlier one at `path`.
 
     Each added metric is marked with the lab profile and the CPU of the earlier run.
     """

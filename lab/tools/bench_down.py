@@ -155,7 +155,10 @@ def _run(
     exit_codes: set[int],
     cause: re.Pattern[str],
 ) -> tuple[float, float]:
-    """Time `meshproof run`; return the seconds until its end, and until it printed `cause` (or else ended)."""
+    """Time `meshproof run`; return (total seconds, seconds until its output first matched `cause`).
+
+    Without a match, both are the total. Raises BenchError unless the run's exit code is in `exit_codes`.
+    """
     command = (checkout.python, "-m", "meshproof", "run", str(access.environment), "--reports", str(reports))
     timing = checkout.run("sh", "-c", _WITH_TIMES, "sh", "env", f"KUBECONFIG={access.kubeconfig}", *command)
     report = reports / "latest/compliance.json"

@@ -57,7 +57,7 @@ class MeshRun:
         return [cause for cause in (self.report["root_cause"], *self.report["other_causes"]) if cause]
 
     def sample(self) -> Sample:
-        """Return the run's metrics by name, without the benchmark's prefix."""
+        """Return the run's time, exit code, CPU, memory and probe metrics, by short name such as "cpu_s"."""
         tests = (test for row in self.report["requirements"] for test in row["tests"])
         return {
             "s": self.timing.wall_s,
@@ -150,7 +150,10 @@ def large_mesh(nodes: int) -> Iterator[LargeMesh]:
 
 
 def measure_faults(mesh: LargeMesh) -> Sample:
-    """Return the seconds of a run with each of `FAULTS`. Raises BenchError unless it blames only the faulty node."""
+    """Time one run during each fault of `FAULTS`, and return {"faults_NAME_s": seconds}.
+
+    Raises BenchError unless each run fails and reports the faulty node as its only cause.
+    """
     sample, node = {}, _REGION.node_name(_NODE)
     for name in FAULTS:
         with mesh.fault(name):

@@ -15,7 +15,10 @@ _CONNECTIONS: set[object] = set()
 
 
 async def _forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, delay: float, earliest: float) -> None:
-    """Copy data from `reader` to `writer`, each chunk `delay` seconds late, without adding up the delays."""
+    """Copy data from `reader` to `writer`, each chunk `delay` seconds late, without adding up the delays.
+
+    Data that arrives before `earliest`, a time on the event loop's clock, is treated as if it arrived then.
+    """
     loop = asyncio.get_running_loop()
     in_flight: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue()
 

@@ -59,7 +59,10 @@ def _take_syn_count() -> int:
 
 
 def main() -> None:
-    """Measure each scanner once. Exits with a message if one does not find exactly the open ports."""
+    """Time one port scan with the agent and one with nmap, and print the metrics as JSON.
+
+    Exit with a message if a scan does not find exactly the open ports.
+    """
     if os.getpid() != 1:
         sys.exit("this needs namespaces of its own: run `make bench ARGS='--only scan'`")
     mount_private_trees()

@@ -59,8 +59,9 @@ def review_incident(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list
     """Judge whether the root causes in a compliance.json describe a planted fault that has patterns in `Fault.names`.
 
     Returns:
-        Whether the first cause matches all patterns, and each further part of a combined fault has a cause too; and
-        the requirement ids of all other causes, which would have a reader change something healthy.
+        (found, surplus). `found` is True if the first cause matches all patterns, and each further part of a combined
+        fault has a cause too. `surplus` has the requirement ids of all other causes, which would send a reader to
+        change something healthy.
     """
     causes = [cause for cause in (report["root_cause"], *report["other_causes"]) if cause]
     causes = [cause for cause in causes if cause["requirement"] not in LAB_ADVISORIES]
@@ -83,8 +84,9 @@ def review_setup(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list[st
     """Judge whether the root causes in a compliance.json name the mesh set-up step that a planted fault left out.
 
     Returns:
-        Whether the run failed, and its first cause has that step and matches the patterns in `Fault.names`; and the
-        requirement ids of the other causes that fail the gate although no API object shows a missing or wrong step.
+        (found, surplus). `found` is True if the run failed, and its first cause has that step and matches the patterns
+        in `Fault.names`. `surplus` has the requirement ids of the other causes that fail the run although they are
+        only inferred: no API object shows a missing or wrong step.
     """
     if not (first := report["root_cause"]):
         return False, []
@@ -108,7 +110,10 @@ def run_confirm(command: str) -> CommandOutput | None:
 
 
 def run_script(command: str, parts: int = 1) -> CommandOutput:
-    """Run a shell script in which `meshproof` is that of this source tree, with `parts` times `COMMAND_TIMEOUT`."""
+    """Run a shell script, and return its exit code and output. In it, `meshproof` runs this source tree's code.
+
+    The time limit is `COMMAND_TIMEOUT` multiplied by `parts`.
+    """
     script = f'meshproof() {{ {shlex.quote(sys.executable)} -m meshproof "$@"; }}\n{command}'
     limit = ("timeout", str(COMMAND_TIMEOUT.total_seconds() * parts))  # it ends the whole process group
     result = subprocess.run(

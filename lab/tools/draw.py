@@ -126,7 +126,11 @@ def _are_nodes_ready(lab: TrialLab, since: datetime) -> bool:
 
 
 def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Iterator[Result]:
-    """Plant the failures, run the suites and heal the lab. Yield nothing if a pod has moved since the draw."""
+    """Plant the failures in `name`, run the suites, heal the lab, and yield the one result.
+
+    `name` is REGION.FAILURE, or several joined by "+". `healthy_seconds` is the duration of a run without failures.
+    Yield nothing if a failure is no longer possible, because its pod has moved since the failure was drawn.
+    """
     result = Result(lab.profile, name)
     available = _survey(lab, {part.partition(".")[0] for part in name.split("+")})
     if not available.keys() >= set(name.split("+")):

@@ -84,9 +84,10 @@ class FaultTrial:
 
     @property
     def layer_correct(self) -> bool:
-        """Whether root cause analysis reported the fault's layer, or none for lack of evidence.
+        """Whether root cause analysis reported the layer of the planted fault.
 
-        A batch has no wrong layer, because nothing tells which of its faults a cause belongs to.
+        If it reported no layer for lack of evidence, it is enough that the fault was detected or that the trial ran at
+        the default tier. The same holds for faults planted together: nothing tells which of them a cause belongs to.
         """
         if self.layer_named is None or self.batch:
             return self.detected or self.default_tier

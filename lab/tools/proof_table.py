@@ -63,7 +63,7 @@ def merged(trials: Iterable[FaultTrial]) -> list[FaultTrial]:
 
 
 def unproven(trials: Iterable[FaultTrial]) -> list[str]:
-    """Return the requirements with neither a passed trial nor an entry in `WITHOUT_FAULT`."""
+    """Return the ids of the requirements that have no passed fault trial and are not exempted by `WITHOUT_FAULT`."""
     proven = _proven(trials)
     return [
         requirement.id

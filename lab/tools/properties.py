@@ -38,14 +38,14 @@ class Trial:
 
     @property
     def causes(self) -> list[RootCauseEntry]:
-        """The causes that fail the gate, themselves or by their effects."""
+        """The report's root causes whose own requirement, or a requirement that they explain, makes the run fail."""
         blocking = set(self.report.gate.blocking)
         causes = self.report.causes.values() if self.report.has_failing_violation else ()
         return [cause for cause in causes if blocking & {cause.requirement, *cause.explains}]
 
     @property
     def items(self) -> list[str]:
-        """The texts of the report's causes that fail the gate, and of its gaps on unobservable clusters or nodes."""
+        """One text for each root cause that fails the run, and for each cluster or node that it could not observe."""
         causes = [" ".join((*cause.where, cause.observed, cause.text)) for cause in self.causes]
         return causes + [f"{gap.subject} {gap.observed}" for gap in self.report.obstacles]
 
@@ -83,7 +83,7 @@ def broken_properties(trial: Trial) -> list[str]:
 
 
 def named_failures(trial: Trial) -> list[str]:
-    """Return the names of the planted failures that the report mentions in a root cause or a gap (`Trial.items`)."""
+    """Return the names of the planted failures that the report mentions as a root cause or as unobservable."""
     return [failure.name for failure in trial.failures if any(trial.names(failure, text) for text in trial.items)]
 
 

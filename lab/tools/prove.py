@@ -138,7 +138,7 @@ class SuiteRun:
         return {row["id"]: row["verdict"] for row in self.rows if row["verdict"] not in NOT_FAILING}
 
     def checks(self, verdict: Outcome) -> dict[str, str]:
-        """Return the requirement id of each check with this verdict, by node id without parameters."""
+        """Return {pytest node id without parameters: requirement id} for the checks that have this verdict."""
         return {
             test["nodeid"].partition("[")[0]: row["id"]
             for row in self.rows
@@ -179,7 +179,10 @@ class SuiteRun:
         return placed
 
     def placement(self, fault: Fault) -> str:
-        """Return how well the traces locate a fault; "" unless each of its parts has a `hop`."""
+        """Return the `judge_placement` rating of how exactly the packet traces locate a planted fault.
+
+        Return "" unless each part of the fault declares the `hop` at which it is planted.
+        """
         hops = [part.hop for part in fault.parts or (fault,)]
         return judge_placement(hops, map(TraceEntry.model_validate, self.report["traces"])) if all(hops) else ""
 
@@ -195,7 +198,10 @@ class SuiteRun:
 
     @property
     def blocking_causes(self) -> list[dict[str, Any]]:
-        """The report's causes that fail the gate, themselves or by their effects. A healthy lab has advisories too."""
+        """The report's causes whose own requirement, or a requirement that they explain, makes the run fail.
+
+        The other causes are advisories, which a healthy lab has too.
+        """
         return [cause for cause in self.causes if self.blocking.keys() & {cause["requirement"], *cause["explains"]}]
 
     @property
@@ -315,7 +321,10 @@ class TrialLab:
         return SuiteRun(folder, json.loads((folder / "compliance.json").read_text()), self._topology.plan.waivers)
 
     def _run_pytest(self, arguments: Sequence[str], output: Path) -> int:
-        """Return the exit code. No process or temporary file of the run outlasts the call, however it ends."""
+        """Run pytest with `arguments`, write its output to the file `output`, and return its exit code.
+
+        No process or temporary file of the run outlasts the call, however it ends.
+        """
         token = {"KUBECONFIG": str(self.access.kubeconfig)} if self.access else {}
         with output.open("wb") as log, tempfile.TemporaryDirectory(dir=self._reports) as temporary:
             process = subprocess.Popen(
@@ -358,7 +367,10 @@ class TrialLab:
         return {} if self.access else run.checks(Outcome.MET)
 
     def run_batch(self, faults: Sequence[Fault]) -> list[FaultTrial]:
-        """Plant independent faults (see `trial_batches`), run the suites once, heal, and wait for a healthy lab."""
+        """Plant independent faults together, run the suites once, heal the lab, and return one trial for each fault.
+
+        See `trial_batches` for which faults are independent. The call waits until the lab is healthy again.
+        """
         started = time.monotonic()
         combined = together(*faults) if len(faults) > 1 else faults[0]
         self._confirm_results.clear()
@@ -381,7 +393,7 @@ class TrialLab:
         return trials
 
     def _run_with(self, fault: Fault) -> tuple[SuiteRun | None, str]:
-        """Return the run during a fault, if there was one, and the errors of planting, running and healing."""
+        """Plant a fault, run the suites and heal the lab; return (the run or None, the text of any errors)."""
         planted = PlantedFault(fault, self.admin)
         try:
             return self._plant_run_and_heal(planted)
@@ -470,7 +482,10 @@ class TrialLab:
         return "--env", str(file)
 
     def _events(self, trial: str) -> AbstractContextManager[object]:
-        """Return the context that causes a trial's random events, if any. They do not depend on earlier trials."""
+        """Return a context manager that causes random cluster events during a trial; without a seed, it does nothing.
+
+        The events depend only on the seed and on the name `trial`, not on earlier trials.
+        """
         return nullcontext() if self._seed is None else random_events(self.admin, f"{self._seed}/{trial}")
 
     def _evaluate(self, trial: FaultTrial, fault: Fault, run: SuiteRun) -> FaultTrial:
@@ -509,7 +524,10 @@ class TrialLab:
         return trial
 
     def _evaluate_as_user(self, trial: FaultTrial, fault: Fault, run: SuiteRun) -> FaultTrial:
-        """Return the trial, judged by the causes that fail the default gate. The lab must have been healed."""
+        """Return `trial` with its results filled in from the causes that fail `run` under the default settings.
+
+        The lab must have been healed, because the commands that confirm the causes are run again.
+        """
         causes = run.blocking_causes
         layers = [cause["layer"] for cause in causes if cause["layer"]]
         planted = {part.layer.value for part in fault.parts or (fault,)}
@@ -527,7 +545,10 @@ class TrialLab:
         )
 
     def compare_confirms(self, name: str, outputs: Mapping[str, CommandOutput | None]) -> Iterator[tuple[str, str]]:
-        """Rerun each command without the fault, save the diff to its earlier output, and yield (command, judgement)."""
+        """Rerun a report's commands that confirm a cause on the healed lab; yield (command, `judge_confirm` result).
+
+        `outputs` has each command's output during the fault `name`. The diff to the new output is saved as evidence.
+        """
         for number, (command, with_fault) in enumerate(outputs.items(), start=1):
             without_fault = run_confirm(command)
             if with_fault and without_fault:
@@ -727,7 +748,7 @@ def _generated(options: argparse.Namespace) -> Iterator[tuple[str, Fault]]:
 
 
 def _combinations(names: Iterable[str], available: Sequence[tuple[str, Fault]]) -> Iterator[tuple[str, Fault]]:
-    """Yield (profile, fault) for each name "A+B" and each profile that has all of its faults."""
+    """Yield (profile, combined fault) for each name such as "A+B" and each profile that supports both A and B."""
     for profile, faults in grouped(available).items():
         by_name = {fault.name: fault for fault in faults}
         for parts in (name.split("+") for name in names if "+" in name):

@@ -35,7 +35,10 @@ _NOT_IN_THE_CLUSTERS = frozenset(
 
 
 def suits_default_tier(fault: Fault) -> bool:
-    """Return whether a fault is harmful, and can be detected with the unedited file from `init` at some tier."""
+    """Return whether a fault is harmful, and detectable with the unedited environment file from `meshproof init`.
+
+    Detecting it may need a higher tier of access than the default.
+    """
     if fault.name.startswith(PREFIX):
         return not fault.database  # only a higher tier sends from the database's pods
     return fault.is_harmful and any(map(_needs_only_clusters, fault.must_violate))
@@ -56,7 +59,7 @@ def one_per_requirement(faults: Iterable[tuple[str, Fault]]) -> list[tuple[str, 
 
 
 def take_batch(queue: deque[Fault], size: int) -> list[Fault]:
-    """Remove and return the queue's first fault and further ones, all mutually independent; at most `size`."""
+    """Remove and return up to `size` mutually independent faults from the queue, starting with its first."""
     batch = [queue.popleft()]
     for fault in list(queue):
         if len(batch) < size and all(are_independent(fault, other) for other in batch):

@@ -10,9 +10,10 @@ The Helm chart renews 365-day certificates with 2 % left, and 28-day ones with 7
 
 
 def min_leaf_validity(lifetime: timedelta, budget: timedelta, *, renewed: bool) -> timedelta:
-    """Return the validity that a leaf certificate must have left: `budget`, or less if short-lived or `renewed`.
+    """Return the minimum time that a leaf certificate must have left before it expires.
 
-    `renewed` says that the certificate may be renewed automatically.
+    The minimum is normally `budget`. It is a fraction of the certificate's total `lifetime` if that lifetime is
+    shorter than `budget`. If the certificate may be `renewed` automatically, it is at most a fraction of `lifetime`.
     """
     if lifetime < budget:
         return lifetime * SHORT_LIVED_MARGIN

@@ -59,7 +59,10 @@ CANNOT_RECONNECT = "reported as connected, but a new connection fails"
 
 
 def slow_reconnect_gaps(plan: Plan, federation: Federation) -> list[Finding]:
-    """Return a gap for each remote cluster to which a new connection timed out after its handshakes succeeded."""
+    """Return an inconclusive finding for each new connection to a remote cluster whose first read timed out.
+
+    The handshakes of such a connection succeeded, so the node may only be busy.
+    """
     return [
         Finding(
             PathRef(RegionRef(link.region), remote_ref(plan, link.remote)),

@@ -11,7 +11,10 @@ _READ_LOG = NextCheck("Read that container's log, with `kubectl logs --previous`
 
 
 def check_crashes(facts: Crashes, purpose: PodPurpose) -> Verdict:
-    """Return a verdict on the pods of a purpose: a crash during the run is a violation, an earlier one a remark."""
+    """Verify that no container of the database's pods or of the CNI's pods (`purpose`) crashed during the run.
+
+    An earlier crash is only a remark.
+    """
     expected, what = f"no {purpose.value} container crashes during the run", f"{purpose.value} pods"
     pods = [pod for pod in facts.pods if pod.purpose is purpose]
     if not pods and not facts.gaps:

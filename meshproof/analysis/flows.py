@@ -41,9 +41,12 @@ class FlowLayer(Enum):
 
 @dataclass(frozen=True)
 class FlowVerdict:
-    """A declared flow's result from one region: met, violated or inconclusive, by its worst connection, `probe`.
+    """The result of probing a declared flow from one region.
 
-    `alike` has all connections with that outcome.
+    Attributes:
+        outcome: met, violated or inconclusive; that of the flow's worst connection.
+        probe: the worst connection.
+        alike: all connections with the same outcome.
     """
 
     flow: DeclaredFlow
@@ -200,7 +203,10 @@ class FlowEvaluator:
         return self._locate_drop(probe)
 
     def _locate_drop(self, probe: ObservedFlow) -> tuple[FlowLayer, str]:
-        """Return the layer and the evidence if no route or path is known to be broken."""
+        """Return (the layer that likely dropped a failed probe, the evidence as text).
+
+        It applies if no route or path is known to be broken.
+        """
         detail = probe.trial.detail
         prediction = self._prediction(probe)
         filtered = FlowLayer.FILTER if prediction else FlowLayer.POLICY_OR_FILTER
@@ -223,7 +229,10 @@ class FlowEvaluator:
         return Outcome.MET, f"closed, and the target answers {_describe(witness.source)}{self._prediction(probe)}", None
 
     def _missing_control(self, attempt: FlowAttempt, probe: ObservedFlow, witnesses: list[ObservedFlow]) -> str:
-        """Return why a failed probe does not show that its flow is closed; "" if it does."""
+        """Return the reason why a failed probe is no proof that the flow is blocked; "" if it is proof.
+
+        `witnesses` are the other probes that the same target answered.
+        """
         outcome = probe.trial.outcome
         own = (other for other in self._trials if other.source == probe.source)
         accepted = self._accepts_others(probe)
@@ -261,7 +270,10 @@ class FlowEvaluator:
         return any(other.trial.outcome is ProbeOutcome.OPEN for other in same_port)
 
     def _broken_path(self, attempt: FlowAttempt) -> str:
-        """Describe the failure of the probe pods between an attempt's two nodes; "" if there is none."""
+        """Return a message if a probe between pods on an attempt's source and target nodes was blocked; else "".
+
+        A failure that policy explains does not count.
+        """
         path = None if attempt.path is None else self._trials[attempt.path]
         if path is None or path.result is not FlowResult.BLOCKED or self._policy.denies(path):
             return ""
@@ -285,7 +297,7 @@ class FlowEvaluator:
         return ""
 
     def _is_predictable(self, probe: ObservedFlow) -> bool:
-        """Return whether a probe's target is no ClusterIP. Policy can be evaluated only for a Service's backends."""
+        """Return whether policy can be evaluated for a probe: False if its target is a ClusterIP, not a backend."""
         return not any(probe.target.address in region.service_cidr for region in self._plan.regions)
 
     def _prediction(self, probe: ObservedFlow) -> str:

@@ -16,7 +16,10 @@ from meshproof.model.verdict import Finding
 
 @dataclass
 class ProbedAddresses:
-    """Remote pod addresses that a node has probed or answered. An address in both sets has a working route."""
+    """The remote pod addresses with which a node's probes passed (`reached`) or `failed`, in either direction.
+
+    An address in both sets has a working route.
+    """
 
     reached: set[IPv4Address] = field(default_factory=set)
     failed: set[IPv4Address] = field(default_factory=set)
@@ -41,9 +44,10 @@ def probed_addresses(matrix: ReachabilityMatrix) -> defaultdict[NodeKey, ProbedA
 def probe_gaps(
     plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix, probed: Mapping[NodeKey, ProbedAddresses]
 ) -> Iterator[Finding]:
-    """Yield a gap for each node that has no conclusive probe with some other region, or whose region has no nodes.
+    """Yield an inconclusive finding for each node that lacks a conclusive probe with some other region.
 
-    A region without any probe pod causes gaps for its own nodes, and not for every node that could not probe it.
+    A planned region without nodes gets one too. A region without any probe pod causes findings for its own nodes, and
+    not for every node that could not probe it.
     """
     regions = {endpoint.address: endpoint.region for endpoint in matrix.endpoints if not endpoint.on_host}
     nodes = planned_nodes(plan, inventory)

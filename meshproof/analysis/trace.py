@@ -167,7 +167,10 @@ def _without_probe_pods(hops: tuple[Hop, ...], probes: TtlProbes) -> tuple[Hop, 
 
 
 def _without_healthy_node(hops: tuple[Hop, ...], trace: Trace) -> tuple[Hop, ...]:
-    """Return the suspect `hops` without a node whose paths mostly work, if the other suspect node is cut off."""
+    """Return the `hops` suspected of a loss, without the source or target node if most of its other paths work.
+
+    A node is removed only if the other one is a suspect too, and all its other paths fail.
+    """
     paths = {Hop.SOURCE_NODE: trace.source_paths, Hop.TARGET_NODE: trace.target_paths}
     if not any(_is_cut_off(counts) for hop, counts in paths.items() if hop in hops):
         return hops
@@ -188,7 +191,7 @@ def place_of(flow: TracedFlow, hop: Hop) -> Place | None:
 
 
 def places_of(flow: TracedFlow, loss: Loss) -> list[Place | None]:
-    """Return the pods and nodes that may lose the packets, with None as in `place_of`."""
+    """Return the pods and nodes that may lose the packets. None stands for the network or an external target."""
     return [loss.transit_node] if loss.transit_node else [place_of(flow, hop) for hop in loss.hops]
 
 
@@ -330,9 +333,10 @@ class _Path:
         }
 
     def _is_misrouted(self, packet: TracedPacket, *, arrived: bool) -> bool:
-        """Return whether a packet left its node for another tunnel endpoint than the flows that work.
+        """Return whether a packet left its node for a tunnel endpoint that no successful connection used.
 
-        If no flow works, it is misrouted if it left outside the planned tunnel and did not reach the other node.
+        If there is no successful connection to compare with, it is misrouted if it left outside the planned tunnel and
+        has not `arrived` at the other node.
         """
         if not self._trace.flow.target.node:
             return False

@@ -105,9 +105,10 @@ def _ends_half_open_connection(reply: Segment) -> bool:
 
 
 def usable_probes(probes: Sequence[TtlProbe]) -> tuple[TtlProbe, ...]:
-    """Return the TTL probes to evaluate: normally those that count hops by TTL, not by IP timestamp option.
+    """Return the probes to use for locating a loss: normally the plain ones, which expire at a hop by their TTL.
 
-    For a hop that answered only probes with the option, those are used instead, if both kinds are lost alike.
+    Other probes expire by an overflow of the IP timestamp option. These replace the plain ones for a hop that answered
+    only them, provided that both kinds suffer the same packet loss.
     """
     by_ttl = [probe for probe in probes if not probe.by_option]
     by_option = [probe for probe in probes if probe.by_option]
@@ -148,7 +149,7 @@ def _share_lost(probes: Sequence[TtlProbe]) -> float:
 
 
 def _failure_rate(trace: Trace, probes: TtlProbes) -> float:
-    """Return the fraction of a flow's connection attempts that fail, counting TTL probes that can reach the pod."""
+    """Return the fraction of a flow's connection attempts that fail, including probes with a TTL known to suffice."""
     limited = [probe for probe in probes.requests if probe.role is ProbeRole.FLOW and probe.ttl < FULL_TTL]
     sufficient = {probe.ttl for probe in limited if probe.outcome is ProbeOutcome.OPEN}
     outcomes = [attempt.outcome for attempt in trace.attempts]
@@ -212,7 +213,10 @@ class _Direction:
         return Segment(position, position, transit_node=probe.node if position is Position.NETWORK else None)
 
     def _misrouting(self) -> Segment | None:
-        """Return the node that sent the packet on instead of delivering it, or that sent it outside the tunnel."""
+        """Return, as a segment, the node that misrouted the flow; None if there is no sign of that.
+
+        A node misroutes if it forwards a packet that it should deliver, or sends one outside the tunnel.
+        """
         previous = Segment(Position.SENDING_NODE, Position.SENDING_NODE)
         for probe in sorted(self._flow, key=lambda probe: probe.ttl):
             position = self._position(probe)
@@ -229,7 +233,7 @@ class _Direction:
         """Return whether a router answered a probe that should have been in a tunnel.
 
         A router cannot see the TTL of a tunnelled packet, so its answer shows that the probe was not encapsulated.
-        That is no fault if routers also answer the controls and the controls are delivered.
+        The result is False if routers also answer the sender's other traffic (control probes), and that is delivered.
         """
         if probe.node or not self._tunnelled:
             return False
@@ -300,7 +304,8 @@ class _Direction:
     def _last_possible_position(self, reached_ttl: int) -> Position:
         """Return the furthest position on the path at which the flow's packets may be lost.
 
-        If a node answers other probes but not those of the flow, the flow is lost at that node or before it.
+        Only probes with a TTL above `reached_ttl`, which the flow is known to survive, count. If a node answers other
+        probes but not those of the flow, the flow is lost at that node or before it.
         """
         own = [probe for probe in self._probes if probe.role is not ProbeRole.PEER]
         by_ttl = grouped((probe.ttl, probe) for probe in own if reached_ttl < probe.ttl < FULL_TTL)
@@ -314,9 +319,9 @@ class _Direction:
         return Position.RECEIVING_POD
 
     def _receiver_admits_such_traffic(self) -> bool:
-        """Return whether the receiving node accepts the sender's control probes, and this flow from another sender.
+        """Return whether the receiving node accepts both the sender's other traffic and this flow from a third node.
 
-        If so, the node is taken not to drop the flow before routing it, which would cause no ICMP error.
+        If so, it is assumed that the node does not drop the flow before routing it, which would cause no ICMP error.
         """
         return self._reach_receiver(self._controls, self._avoid_loss) and self._reach_receiver(self._peer, _all_pass)
 
@@ -329,7 +334,7 @@ class _Direction:
         return test([probe for probe in probes if probe.ttl == FULL_TTL], reaches)
 
     def _avoid_loss(self, probes: Sequence[TtlProbe], is_answered: _Test) -> bool:
-        """Return whether these probes were answered too often to be subject to the same packet loss as the flow."""
+        """Return whether so many probes were answered that they cannot suffer the flow's rate of packet loss."""
         answered = sum(map(is_answered, probes))
         if self._rate == 1:
             return answered > 0
@@ -347,9 +352,10 @@ def _all_pass(probes: Sequence[TtlProbe], is_answered: _Test) -> bool:
 
 
 def _flow_is_unanswered(probes: Sequence[TtlProbe]) -> bool:
-    """Return whether the flow's probes with one TTL were dropped or reset, while later probes got "time exceeded".
+    """Return whether a hop ignores only the traced flow, judging by `probes`, which all have the TTL of that hop.
 
-    The later errors show that the hop does answer, and that its ICMP rate limit had not been reached.
+    It does if the flow's probes were dropped or reset, while later probes got "time exceeded". The later errors show
+    that the hop does answer, and that its ICMP rate limit had not been reached.
     """
     answers = [index for index, probe in enumerate(probes) if probe.expired]
     if len(answers) < MIN_EVIDENCE:

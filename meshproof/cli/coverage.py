@@ -17,9 +17,9 @@ from meshproof.scenarios.survival.experiments import missing_outage_verdict
 
 
 def predict_coverage(fleet: Fleet, *, all_outages: bool = False, policies: Policies | None = None) -> RunResults:
-    """Predict which requirements a run would test, as run results in which each of those is met.
+    """Return simulated run results in which each requirement that a run would test is marked as met.
 
-    The remarks of a met requirement are the conditions for testing it that only a run can observe.
+    If testing a requirement depends on conditions that only a run can observe, its remarks list them.
 
     Args:
         fleet: the environment to predict for. Its clusters are not contacted.

@@ -123,7 +123,7 @@ class FactCache:
         self.await_families([_UNCONFIRMED])
 
     def await_final(self, names: Collection[str]) -> None:
-        """Wait until these fact families are gathered and, after a cluster change, will not be gathered again."""
+        """Wait until the named fact families are gathered, including any repeat that a cluster change causes."""
         self.await_probe_pods()
         self.await_families(names)
         changed = {change.dependency for change in self._log.read().changes}
@@ -224,7 +224,10 @@ def needed_families(checks: Iterable[SelectedCheck]) -> frozenset[str]:
 
 
 def covers_nodes(fixtures: Collection[str]) -> bool:
-    """Return whether a check with these fixtures observes nodes, so that its verdict names the absent ones."""
+    """Return whether a check with these pytest fixtures uses the inventory, probe pods or CNI agents.
+
+    Such a check observes nodes, so its verdict names the absent ones.
+    """
     return "inventory" in fixtures or not needs_of(fixtures).isdisjoint({Capability.PROBE_PODS, Capability.CNI_AGENTS})
 
 
@@ -280,7 +283,10 @@ class Prefetch:
             database.join(DATABASE_TIMEOUT.total_seconds())
 
     def is_pending_retry(self, failure: Failure, names: Collection[str]) -> bool:
-        """Return whether a check's failure is not final: its facts are incomplete, or a change may explain it."""
+        """Return whether a failed check may yet be repeated. `names` are the fact families that it reads.
+
+        It may if some of them are not gathered yet, or if a cluster change may explain the failure.
+        """
         if not all(name in self._observations for name in names):
             return True
         return self._repeater.is_pending_retry(failure, self._observation(failure, names))

@@ -81,7 +81,8 @@ def wait_for_replication(read_status: Callable[[], str], should_abort: Callable[
 def settle(run: Run, clusters: Clusters, probe_set: ProbeSet, dead_paths: Callable[[], NodePaths]) -> DatabaseCondition:
     """Wait, once per run, for the database to be fully replicated, and return whether it is healthy or degraded.
 
-    `dead_paths` may wait for the reachability matrix. It is not called for a healthy database.
+    `dead_paths` returns the node paths on which every probe was lost, and may wait for the reachability matrix. It is
+    not called for a healthy database.
     """
     if clusters.fleet.capabilities.isdisjoint({Capability.DATABASE, Capability.DATABASE_WORKLOAD}):
         return HEALTHY

@@ -51,9 +51,10 @@ def resolve_probe_traffic(clusters: Clusters, probe_set: ProbeSet) -> Fleet:
 
 
 def _verify_declared_firewall(clusters: Clusters, probe_set: ProbeSet) -> Fleet:
-    """Return the fleet, with `underlay.probe_traffic` unset if some region reaches no other, not even its database.
+    """Return the fleet, with `underlay.probe_traffic: false` dropped if some region is cut off from all the others.
 
-    Without this, clusters that have no route between them would pass, because no check would send anything.
+    A region is cut off if it reaches neither a probe pod nor the database of another region. Without this, clusters
+    that have no route between them would pass, because no check would send anything.
     """
     fleet, plan = clusters.fleet, clusters.fleet.plan
     if not probe_set.on_pods() or len(clusters.regions) < 2:

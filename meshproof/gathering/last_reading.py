@@ -123,9 +123,9 @@ class LastReader:
     def read(
         self, first: DatabaseReading, changes: Sequence[ClusterChange], *, has_failed: bool
     ) -> DatabaseReading | None:
-        """Return a new reading of the database, or None if the first one is still valid.
+        """Read the database's status and pods again; return None instead if the `first` reading is still valid.
 
-        Kubernetes does not show every loss, so a run that `has_failed` always gets a new one.
+        Kubernetes does not show every loss, so if the run `has_failed`, the database is always read again.
         """
         listing = self.list_pods()
         if not has_failed and self._stands(first, listing, changes):

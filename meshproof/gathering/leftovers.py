@@ -69,7 +69,10 @@ def _not_deleted(events: Sequence[ResourceEvent]) -> list[Resource]:
 
 
 def _without_garbage(existing: Sequence[KubeResource], created: set[str]) -> list[KubeResource]:
-    """Leave out the objects whose owners are gone. The garbage collector deletes them."""
+    """Return the `existing` objects, except those that the garbage collector will delete as their owners are gone.
+
+    An owner is gone if its name is in `created`, but not among `existing`.
+    """
     gone = created - {resource.name for resource in existing}
     return [resource for resource in existing if not (resource.owners and gone.issuperset(resource.owners))]
 

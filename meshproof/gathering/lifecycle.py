@@ -65,7 +65,11 @@ def is_kube_proxy(pod: KubeObject) -> bool:
 
 
 def dependency_of(pod: KubeObject, plan: Plan, region: str, run: str) -> Dependency | None:
-    """Return which observations a change of this pod can affect; None for unrelated pods and those of other runs."""
+    """Return the group of objects (network, database, Services or workloads) to which a pod belongs.
+
+    The group decides which observations a change of the pod can affect. It is None for unrelated pods, and for the pods
+    of runs other than `run`.
+    """
     metadata = pod["metadata"]
     labels = metadata.get("labels") or {}
     if OWNED in labels:
@@ -161,7 +165,10 @@ def node_event(before: KubeObject | None, after: KubeObject | None) -> Event | N
 
 
 def event_in_progress(item: KubeObject, now: datetime, *, is_node: bool) -> tuple[Event, datetime] | None:
-    """Return (event, when it counts as stuck) for a pod or node that is changing when first seen; otherwise None."""
+    """Return (event, deadline) for a pod or node that is already changing when first seen; otherwise None.
+
+    After the deadline, the change counts as stuck.
+    """
     if is_complete(item) or is_failing(item):
         return None
     event = Event.NOT_READY if is_node else Event.CREATED
@@ -189,7 +196,7 @@ def is_failing(pod: KubeObject) -> bool:
 
 
 def is_stuck(pod: KubeObject, events: Sequence[KubeObject]) -> bool:
-    """Return whether a pod is in a state that is no step of a normal start, such as the wait for a missing volume."""
+    """Return whether a pod has a problem that a normal start does not pass through, such as a missing volume."""
     problem = pod_problem(pod, events)
     return problem is not None and not problem.state.is_transitional
 

@@ -159,7 +159,10 @@ class LiveSource:
             executor.shutdown(wait=False, cancel_futures=True)  # do not block Ctrl-C on readiness
 
     def _provider_of_reachable(self, run: Run) -> Provider | AttachProvider:
-        """Return the provider, without the attached clusters that are unreachable. Other providers need all."""
+        """Return the environment's provider. For attached clusters, give up on the unreachable ones and exclude them.
+
+        Other kinds of provider need all their clusters, and are returned unchanged.
+        """
         if self._config.provider.kind != "attach":
             return self.provider
         for cluster in find_unreachable(planned_fleet(self._config), self.announce):

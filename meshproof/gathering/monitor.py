@@ -42,10 +42,11 @@ RELIST_INTERVAL = timedelta(seconds=30)
 
 
 class ChangeTracker:
-    """Turns the updates of one cluster's pods and nodes into `changes`. Not thread-safe. `kind` is PODS or NODES.
+    """Turns the updates of one cluster's pods and nodes into `changes`. Not thread-safe.
 
-    A node that is down or a pod that is stuck when the run begins is no change, and is not waited for. If it recovers,
-    it was a restart after all, and counts as a change since the run began.
+    The methods' argument `kind` is PODS or NODES. A node that is already down, or a pod that is already stuck, when the
+    run begins does not count as a change, and is not waited for. If it recovers later, it counts as a restart that has
+    lasted since the run began.
 
     Attributes:
         lost_in_setup: for each node that was down after the setup, why the mesh or database needs it, or "".
@@ -82,9 +83,9 @@ class ChangeTracker:
         return list(filter(None, [*map(self._discount_lost_node, self._changes), self._disconnection]))
 
     def _discount_lost_node(self, change: ClusterChange) -> ClusterChange | None:
-        """Return a change, shortened if it is unfinished and on a node that has been down since the run's setup.
+        """Return a change, with its end capped if it is unfinished and its node has been down since the run's setup.
 
-        If the mesh or database needs that node, return None instead: no retry could pass, so none should wait for it.
+        If the mesh or database needs that node, return None to drop the change: a retry would fail anyway.
         """
         if change.completed or change.node not in self.lost_in_setup or change.node in self._recovered:
             return change

@@ -43,7 +43,10 @@ def journal_probes(fleet: Fleet, run: str, *, heal_earlier: bool = True) -> Jour
 
 @contextmanager
 def probe_pods(clusters: Clusters, *, heal_earlier: bool = True) -> Iterator[Callable[[set[NodeKey]], ProbeSet]]:
-    """Yield a function that starts probe pods on given nodes and returns all so far. They are deleted on exit."""
+    """Yield a function that starts probe pods on the given nodes, and returns all the probe pods started so far.
+
+    The pods are deleted on exit. With `heal_earlier`, the probe pods of killed runs are deleted first.
+    """
     probes = ProbeSet(clusters.run_id, clusters.fleet.probe_namespace, "", ())
 
     def probes_on(nodes: set[NodeKey]) -> ProbeSet:
@@ -62,7 +65,10 @@ def probe_pods(clusters: Clusters, *, heal_earlier: bool = True) -> Iterator[Cal
 
 
 def check_database(fleet: Fleet, *, verbose: bool) -> list[Diagnostic]:
-    """Try CockroachDB's read-only statements and endpoints from one node of each region. Needs `fleet.database`."""
+    """Try CockroachDB's read-only statements and endpoints from one node of each region, and return diagnostics.
+
+    `fleet.database` must be set.
+    """
     found: list[Diagnostic] = []
     try:
         with (

@@ -83,7 +83,7 @@ class _Symptom:
 
     @property
     def may_depend_on_changed_member(self) -> bool:
-        """Whether a database pod changed and can affect this symptom from any region, through quorum or DNS."""
+        """Whether a changed database pod in any region may have caused this symptom, through quorum or DNS."""
         return not self.observation.direct and any(cause.dependency is Dependency.DATABASE for cause in self.causes)
 
 
@@ -114,11 +114,11 @@ class _PendingRetry:
     occurrences: list[_Symptom]
 
     def is_new(self, symptom: _Symptom) -> bool:
-        """Return whether this occurrence of a symptom shares no possible cause with any earlier occurrence."""
+        """Return whether the cluster changes that may explain a symptom all differ from those of its earlier cases."""
         return all(symptom.events.isdisjoint(earlier.events) for earlier in self.occurrences)
 
     def is_recurrence(self, symptom: _Symptom) -> bool:
-        """Return whether a symptom has come back too often to be the effect of changes."""
+        """Return whether a failure has come back in too many retries for cluster changes to be its cause."""
         if all(cause.dependency is Dependency.WORKLOADS for cause in symptom.causes):
             return True  # a repetition avoids the workloads that change
         if symptom.finding is None or not self.is_new(symptom):
@@ -221,7 +221,7 @@ class Repeater:
         return pending is not None and pending.has_outlasted(symptom)
 
     def _prepare(self, symptoms: list[_Symptom]) -> None:
-        """Wait until the symptoms can be observed again, and remember them."""
+        """Wait for the clusters to recover and stop changing, and record that these symptoms are being retried."""
         self._await_recovery(symptoms)
         self._await_quiet(max(symptom.observation.dependency for symptom in symptoms))
         self._log.set_wait("")
@@ -241,7 +241,7 @@ class Repeater:
         self._log.set_wait(f"waiting to observe again, after {format_list(dict.fromkeys(changes), limit=1)}")
 
     def _await_quiet(self, dependency: Dependency) -> None:
-        """Wait until the cluster changes that affect `dependency` have ended, for at most `SETTLE_TIMEOUT`.
+        """Wait until the changes of the objects in the group `dependency` have ended, for at most `SETTLE_TIMEOUT`.
 
         A stuck change counts as ended. Workloads may never stop changing, so their later changes are ignored.
         For a pod in a crash loop, wait until it fails again or has stayed Ready long enough. Its back-off may be

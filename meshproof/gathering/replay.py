@@ -156,7 +156,7 @@ def _recorded_files(facts: Path) -> list[Path]:
 
 
 def write_run_manifest(folder: Path, run: Run, source: Source) -> None:
-    """Write the manifest of a run folder or recording. A replay passes on the identity of the original run."""
+    """Write the manifest of a run folder or recording. For a replay, it has the original run's id and start time."""
     if not isinstance(source, Recording):
         write_manifest(folder, run.id, run.started)
     elif original := source.provenance.manifest:

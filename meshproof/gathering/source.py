@@ -54,4 +54,4 @@ class Source(Protocol):
         """Gather one fact family, bypassing the cache."""
 
     def observe_again(self, family: str, run: Run, fleet: Fleet) -> object:
-        """Gather a family's present state: without earlier measurements, waiting, or a write to the database."""
+        """Return a fact family as it is now, without reusing measurements, waiting, or writing to the database."""

@@ -34,7 +34,7 @@ TIME_LIMIT = timedelta(seconds=8)
 
 @dataclass(frozen=True)
 class ViolatedCheck:
-    """A check that fails the gate, with the fact families that it read and the locations of its violations."""
+    """A violated check that fails the run, with the fact families that it read and the locations of its violations."""
 
     requirement: str
     families: Collection[str]

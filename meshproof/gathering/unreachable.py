@@ -82,7 +82,9 @@ def responds(handle: ClusterHandle) -> bool:
 
 
 def find_unreachable(fleet: Fleet, say: Callable[[str], None]) -> tuple[UnreachableCluster, ...]:
-    """Return the unreachable clusters, without which the run starts. `say` gets a line as soon as one is silent.
+    """Return the clusters whose API servers do not respond, so that the run can start without them.
+
+    `say` is called with a progress line as soon as a cluster is silent.
 
     Raises:
         ProvisionError: no cluster has responded within its request timeout.

@@ -31,9 +31,10 @@ DNS_SERVERS = ("kube-dns", "coredns")
 def unavailable_nodes(
     plan: Plan, region: str, nodes: Sequence[KubeObject], pods: Sequence[KubeObject], also: Collection[str] = ()
 ) -> dict[str, str]:
-    """Map the name of each node that is not Ready, deleted or in `also` to why the mesh or database needs it, or "".
+    """Map the name of each unavailable node to why the mesh or database needs it, or to "" if neither does.
 
-    `nodes` and `pods` are all those of the region's cluster. A reason completes a sentence about the node.
+    A node is unavailable if it is not Ready, was deleted, or is in `also`. `nodes` and `pods` are all those of the
+    region's cluster. A reason completes a sentence about the node, such as "runs pod NAME of the database".
     """
     available = _ready_names(nodes).difference(also)
     labels = {node["metadata"]["name"]: _labels(node) for node in nodes}
@@ -53,10 +54,10 @@ def unavailable_nodes(
 def observed_pods(
     plan: Plan, region: str, nodes: Sequence[KubeObject], pods: Sequence[KubeObject], silent: Collection[str] = ()
 ) -> list[KubeObject]:
-    """Return the pods without those on down nodes, except database pods and the last replicas of CNI and DNS parts.
+    """Return the pods that checks should see: all except those on nodes that are down.
 
-    Those are kept because checks must see their loss. `silent` names the nodes that are down although they are Ready.
-    If all nodes are down, no pod is omitted.
+    Database pods and the last replicas of CNI and DNS components are kept even there, because checks must see their
+    loss. `silent` names the nodes that are down although they are Ready. If all nodes are down, no pod is omitted.
     """
     up = _ready_names(nodes).difference(silent)
     if not up:
@@ -66,7 +67,10 @@ def observed_pods(
 
 
 def read_unavailable_nodes(cluster: Cluster, plan: Plan, also: Collection[str] = ()) -> dict[str, str]:
-    """Map each down node of a cluster to why the mesh or database needs it, or ""; {} if a list request fails."""
+    """Map each down node of a cluster to why the mesh or database needs it, or to "" if neither does.
+
+    The nodes in `also` count as down. The result is {} if a list request fails.
+    """
     with ignore_errors(f"looking for unavailable nodes in {cluster.region}", ApiError):
         return unavailable_nodes(plan, cluster.region, cluster.items(NODES), list_unfiltered(cluster, PODS), also)
     return {}

@@ -332,7 +332,10 @@ class Cluster:
     def _send(
         self, method: str, path: str, query: Mapping[str, str], body: KubeObject | None, stream_for: float = 0
     ) -> BaseHTTPResponse:
-        """Send one request. The body of a successful response that streams for some seconds is left unread."""
+        """Send one request without retries, and return the response. Raises ApiError unless it succeeds.
+
+        If `stream_for` (s) is set, it extends the read timeout, and the body of a successful response is left unread.
+        """
         self.before_request()
         seconds = self.policy.timeout.total_seconds()
         timeout = seconds / 3, seconds + stream_for
@@ -501,7 +504,7 @@ class Cluster:
 
     @contextmanager
     def _exec_errors(self, namespace: str, pod: str, within: timedelta) -> Iterator[tuple[str, float]]:
-        """Yield the exec path and the deadline, and name the pod in errors."""
+        """Yield (API path of the pod's exec, monotonic deadline), and add the pod's name to the block's exec errors."""
         self.before_request()
         path, pod_id = f"/api/v1/namespaces/{namespace}/pods/{pod}", f"{self.region}/{pod}"
         within += self.policy.timeout

@@ -225,7 +225,11 @@ def _merge(merger: Any, file: Path) -> None:
 
 
 def file_or_data(setting: str, path: str, data: str = "") -> str:
-    """Read a setting that is given as a file or inline (`SETTING-data`). Raises KubeconfigError."""
+    """Return the content of the file `path`, or else `data`, the inline value of `SETTING-data`.
+
+    Raises:
+        KubeconfigError: both are set, or the file cannot be read. The message names the kubeconfig key `setting`.
+    """
     if path and data:
         raise KubeconfigError(f"{setting} and {setting}-data are both set; remove one")
     try:

@@ -71,7 +71,10 @@ def may_be_member(pod: KubeObject, database: DatabasePlan, region: str) -> bool:
 
 
 def is_non_member(pod: KubeObject, database: DatabasePlan | None, region: str) -> bool:
-    """Return whether a pod is no database node, whatever its labels. Only its name, owner and spec decide that."""
+    """Return whether a pod's name, owner and spec rule it out as a database node; False if `database` is None.
+
+    The pod's labels are ignored.
+    """
     return database is not None and not (is_member(pod, database, region) or _resembles_server(pod, database))
 
 
@@ -96,7 +99,10 @@ def controller_of(obj: KubeObject) -> tuple[str, str]:
 
 
 def database_container(pod_spec: KubeObject, database: DatabasePlan) -> KubeObject:
-    """Return the container that runs `cockroach start`, else declares the SQL port, else has a usual name."""
+    """Return the database's container in a pod spec.
+
+    The one that runs `cockroach start` is preferred, then one that declares the SQL port, then one with a usual name.
+    """
     containers: list[KubeObject] = pod_spec["containers"]
     return max(containers, key=lambda container: _database_traits(container, database))
 

@@ -111,7 +111,10 @@ class ExecStream:
         return self.stdout.partition(b"\n")[0].decode(errors="replace")
 
     def wait(self, deadline: float, on_stdout: StdoutHandler | None = None) -> ExecResult:
-        """Collect output until the command exits."""
+        """Wait until the command exits, and return its exit code and output.
+
+        `on_stdout` is called with each chunk of stdout, and what it returns is written to stdin.
+        """
         while not self.ended:
             chunk = self.receive(deadline)
             if on_stdout and chunk:
@@ -134,7 +137,7 @@ def describe_command(command: Sequence[str]) -> str:
 
 
 def deadline_in(duration: timedelta) -> float:
-    """Return the value of `time.monotonic` after that duration."""
+    """Return the `time.monotonic` value at which `duration` will have elapsed from now."""
     return time.monotonic() + duration.total_seconds()
 
 

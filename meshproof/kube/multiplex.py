@@ -85,7 +85,10 @@ class MultiplexedStream:
     def request(
         self, connect: Callable[[], ExecStream], stdin: bytes, deadline: float, on_stdout: StdoutHandler | None
     ) -> ExecResult:
-        """Send a request and wait for its exit code. `connect` starts the command if it is not running.
+        """Send `stdin` as one request, and return its exit code and output.
+
+        `connect` starts the command if it is not running. `on_stdout` is called with each chunk of the request's
+        output, and what it returns is sent as further input.
 
         Raises:
             ExecFailed: the stream could not be opened, or broke.

@@ -48,7 +48,7 @@ def is_unreachable(node: KubeObject) -> bool:
 
 
 def is_new(node: KubeObject, at: datetime) -> bool:
-    """Return whether the node registered less than `JOIN_TIMEOUT` before `at`, or later, and is not unreachable."""
+    """Return whether the node was created after the time `at - JOIN_TIMEOUT`; False if it is unreachable."""
     created = node["metadata"].get("creationTimestamp")
     return bool(created) and datetime.fromisoformat(created) > at - JOIN_TIMEOUT and not is_unreachable(node)
 

@@ -59,7 +59,7 @@ def uid_of(item: KubeObject) -> str:
 
 
 def trim(item: KubeObject) -> KubeObject:
-    """Remove `managedFields`, often half of an object, in place."""
+    """Remove `managedFields`, often half of an object's size, in place, and return the object."""
     item.get("metadata", {}).pop("managedFields", None)
     return item
 

@@ -179,7 +179,7 @@ def _exit_problem(container: KubeObject, terminated: KubeObject) -> Problem:
 
 
 def _waiting_problem(pod: KubeObject, events: Sequence[KubeObject]) -> Problem:
-    """Name the step at which a pod waits, although no container has failed."""
+    """Return why a pod without a failed container is not Ready, such as a running init container."""
     if any(map(_is_running, _statuses(pod, "containerStatuses"))):
         return problem_of(State.NOT_READY, last_event(pod, events, ["Unhealthy"]) or _condition(pod, "Ready"))
     if any(map(_is_running, _statuses(pod, "initContainerStatuses"))):

@@ -31,7 +31,11 @@ class Proxy:
 
 
 def checked_url(setting: str, text: str, schemes: tuple[str, ...]) -> Url:
-    """Parse a URL and fill in its default port. Raises KubeconfigError, which does not quote the URL."""
+    """Parse the URL `text`, the value of the named `setting`, and return it with its default port filled in.
+
+    Raises:
+        KubeconfigError: the URL is invalid, or its scheme is not in `schemes`. The message does not quote the URL.
+    """
     with suppress(ValueError):
         url = parse_url(text)
         if url.scheme and url.scheme in schemes and url.host:
@@ -67,7 +71,7 @@ def _is_exempt(host: str, port: int | None) -> bool:
 
 
 def _matches(entry: str, host: str, port: int | None) -> bool:
-    """Match one NO_PROXY entry: `*`, a CIDR, or an address or domain with an optional port."""
+    """Return whether a host and port match a NO_PROXY entry: `*`, a CIDR, or an address or domain[:PORT]."""
     if entry == "*":
         return True
     if with_port := re.fullmatch(r"(\[.*\]|[^:]*):(\d+)", entry):

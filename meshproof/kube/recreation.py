@@ -54,7 +54,10 @@ def require_recreation(
 
 
 def require_rest(cluster: Cluster, database: DatabasePlan, pods: Iterable[KubeObject]) -> Established:
-    """Raise PreconditionError if a rollout, scale-down, drain or eviction may take a pod that must survive."""
+    """Verify that no rollout, scale-down, drain or eviction may stop one of `pods`, which must survive an outage.
+
+    Return what was verified, or raise PreconditionError.
+    """
     stateful_sets = cluster.items(f"/apis/apps/v1/namespaces/{database.namespace(cluster.region)}/statefulsets")
     nodes = cluster.items("/api/v1/nodes")
     for pod in pods:
@@ -74,7 +77,10 @@ def require_rest(cluster: Cluster, database: DatabasePlan, pods: Iterable[KubeOb
 
 
 def require_stateless_recreation(cluster: Cluster, pods: Iterable[KubeObject]) -> list[Established]:
-    """Return the controller that would recreate each stateless pod, such as a DNS pod. Raises PreconditionError."""
+    """Verify that a controller would recreate each stateless pod, such as a DNS pod. Raises PreconditionError.
+
+    Return one verified precondition per pod, which names the pod's controller.
+    """
     established = []
     for pod in pods:
         name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]

@@ -70,7 +70,10 @@ def _mounts_only_ephemeral_storage(pod: KubeObject, database: DatabasePlan) -> b
 
 
 def _locate_stores(pod: KubeObject, database: DatabasePlan) -> Iterator[tuple[str, KubeObject]]:
-    """Yield the path of each store with its volume, which is {} if it has none. Raises PreconditionError."""
+    """Yield (path, volume) for each data directory of a database pod. Raises PreconditionError.
+
+    The volume is {} if the directory is not on a mounted volume.
+    """
     container = database_container(pod["spec"], database)
     volumes = {volume["name"]: volume for volume in pod["spec"].get("volumes") or ()}
     mounts = {normpath(mount["mountPath"]): mount for mount in container.get("volumeMounts") or ()}
@@ -136,7 +139,10 @@ def _require_claim(cluster: Cluster, pod: KubeObject, node: KubeObject, volume: 
 
 
 def _require_lasting_node(node: KubeObject) -> None:
-    """Raise PreconditionError if Karpenter may delete the node and its disks once empty (its manual, "Disruption")."""
+    """Raise PreconditionError if Karpenter may delete the node, and its local disks, once the node is empty.
+
+    See "Disruption" in Karpenter's manual.
+    """
     metadata = node["metadata"]
     if _KARPENTER_POOL in metadata["labels"] and metadata.get("annotations", {}).get(_DO_NOT_DISRUPT) != "true":
         raise PreconditionError(

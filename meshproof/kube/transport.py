@@ -172,7 +172,7 @@ class Transport:
         return [*self._headers, *(("Authorization", value) for value in client.configuration.api_key.values())]
 
     def _authenticate(self) -> tuple[Credential, ApiClient]:
-        """Return the current credential and a client that presents it. As in kubectl, HTTP is anonymous."""
+        """Return the current credential and a client that presents it. As in kubectl, it is empty without HTTPS."""
         with self._lock:
             credential = self._credentials.current() if self._url.scheme == "https" else Credential()
             if credential not in self._clients:

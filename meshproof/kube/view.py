@@ -46,10 +46,10 @@ class ListerWatcher(Protocol):
     """The list and watch requests that a `ClusterView` needs from an API client, such as `Cluster`."""
 
     def list_pages(self, path: str, transform: Transform, /) -> ObjectList:
-        """List a collection."""
+        """List the objects at an API path, and apply `transform` to each."""
 
     def watch_once(self, path: str, /, *, since: str, period: timedelta) -> Iterator[tuple[str, KubeObject]]:
-        """Yield the events of one watch request."""
+        """Yield (event type, object) from a watch that starts at the resourceVersion `since` and lasts `period`."""
 
 
 @dataclass(frozen=True)
@@ -99,7 +99,10 @@ class ClusterView:
         return self._informers[path].peek(f"{namespace}/{name}")
 
     def mark(self, *paths: str) -> float:
-        """Start watching these kinds, and return the monotonic time (s) to pass to `changes`. Raises ApiError."""
+        """Start watching the collections at `paths`, and return the current monotonic time (s). Raises ApiError.
+
+        Pass the time to `changes` to get the changes from now on.
+        """
         for path in paths:
             self._informers[path].synchronize()
         return time.monotonic()
@@ -109,7 +112,7 @@ class ClusterView:
         return all(self._informers[path].is_current for path in paths)
 
     def is_watch_denied(self, *paths: str) -> bool:
-        """Return whether one of these kinds may be listed, but not watched."""
+        """Return whether the API server allowed listing one of the collections at `paths`, but denied watching it."""
         return any(self._informers[path].watch_denied for path in paths)
 
     def changes(self, path: str, since: float) -> list[Change]:
@@ -219,7 +222,10 @@ class Informer:
             self._objects[key] = after
 
     def _watch(self, version: str) -> None:
-        """Renew the watch until it fails, as with 410 Gone. The next reader lists again, and reports any error."""
+        """Update the cache from the resourceVersion `version` on, until the watch stops or fails, as with 410 Gone.
+
+        The next reader of the cache then lists the objects again, and reports any error.
+        """
         try:
             with ignore_errors(f"watching {self._path}", ApiError):
                 version = version and self._watch_first_period(version)
@@ -244,7 +250,7 @@ class Informer:
         return version
 
     def _watch_one_period(self, version: str) -> str:
-        """Apply the events of one request. Return the resourceVersion to continue from; "" to stop."""
+        """Apply one watch request's events to the cache. Return the resourceVersion to continue from; "" to stop."""
         started = self._clock()
         for event, item in self._api.watch_once(self._path, since=version, period=WATCH_PERIOD):
             version = item["metadata"]["resourceVersion"]

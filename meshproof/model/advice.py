@@ -35,7 +35,7 @@ class Precondition:
 
 @dataclass(frozen=True)
 class CiliumUpgrade:
-    """An upgrade of the Helm release `cilium` to the chart version that it has, which keeps its other values.
+    """A `helm upgrade` of the release `cilium` that sets some values, and keeps the chart version and other values.
 
     Attributes:
         values: each is KEY=VALUE.

@@ -61,7 +61,10 @@ class Level(str, Enum):
 
 
 class Ground(str, Enum):
-    """Why the violation of a MUST fails the gate (docs/reference/gate.md)."""
+    """The reason why violating a MUST requirement fails the run (docs/reference/gate.md).
+
+    The failure was measured, the state differs from what the environment file declares, or the objects prove it.
+    """
 
     MEASURED = "measured"
     DECLARED = "declared"
@@ -287,9 +290,9 @@ class Catalogue:
     def with_controls(self, entry: Requirement, outcomes: Mapping[str, Outcome]) -> Requirement:
         """Return a copy of a requirement without the `higher_layer_effects` that the run's `outcomes` rule out.
 
-        An implied failure mode is removed, with its symptoms, if its controls are met. A mode named directly in
-        `causes` is kept, because the violation can concern traffic that the controls do not send. Requirements that
-        do not apply to the design are removed too.
+        An implied failure mode is removed, with its symptoms, if its controls (the requirements that measure it
+        directly) are met. A mode named directly in `causes` is kept, because the violation can concern traffic that
+        the controls do not send. Requirements that do not apply to the design are removed too.
         """
         modes, reached = self.failure_modes, set(entry.causes)
         for name in reversed(list(modes)):  # each precedes those that it implies
@@ -397,7 +400,10 @@ def _read_area(path: Path, commands: Mapping[str, tuple[str, ...]]) -> Iterator[
 def _link(
     folders: Mapping[str, Path], requirements: Sequence[Requirement], modes: Mapping[str, FailureMode]
 ) -> Iterator[Requirement]:
-    """Validate the names in the causal links and resolve them to requirement ids."""
+    """Yield each requirement with `higher_layer_effects` and `direct_effects` resolved to requirement ids.
+
+    The names in the causal links are validated. `folders` has each suite's folder, for error messages.
+    """
 
     def symptoms(name: str) -> frozenset[str]:
         return frozenset(requirement.id for requirement in requirements if name in requirement.symptom_of)

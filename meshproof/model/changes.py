@@ -98,7 +98,7 @@ class Observation:
     direct: bool = True
 
     def affected_by(self, changes: Iterable[ClusterChange]) -> list[ClusterChange]:
-        """Return the changes that may have influenced the facts."""
+        """Return the cluster changes whose kind and time allow them to have influenced this observation."""
         related = (change for change in changes if change.dependency <= self.dependency and not change.crash_loop)
         return list(filter(self._overlaps, related))
 
@@ -118,7 +118,7 @@ class DiscardedResult:
 
 @dataclass(frozen=True)
 class FinalViolation:
-    """The violations of a check that no change explains. They stand even if its facts are gathered again."""
+    """A check's violations that no change in the clusters explains, and that stand even if it is repeated."""
 
     check: str
     verdict: Verdict

@@ -45,7 +45,7 @@ class CidrIndex:
         self._highest_lasts = list(accumulate((last for _, last in ranges), max))
 
     def overlaps(self, cidr: IPv4Network) -> bool:
-        """Return whether one of the CIDRs shares an address with this one."""
+        """Return whether `cidr` shares an address with one of the indexed CIDRs."""
         first, last = _bounds(cidr)
         count = bisect_right(self._firsts, last)
         return count > 0 and self._highest_lasts[count - 1] >= first

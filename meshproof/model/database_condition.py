@@ -28,7 +28,10 @@ class DatabaseCondition:
     silent: frozenset[Endpoint] = frozenset()
 
     def withheld(self, subject: str, *parts: str) -> Gap:
-        """Return the gap for parts of a fact family that are not gathered from a degraded database."""
+        """Return a `Gap` that records that `subject` was not measured, in order to spare a degraded database.
+
+        `parts` names the parts of the `FactFamily` that are therefore incomplete; none means all.
+        """
         return Gap("", subject, f"withheld to spare the database: {self.problem}", parts, GapReason.WITHHELD)
 
 

@@ -41,7 +41,8 @@ class Context:
     Attributes:
         waivers: all waivers of the environment file.
         today: the day (UTC) against which waivers expire.
-        verdicts_of: returns the verdicts of the checks of a control, by its id.
+        verdicts_of: given the id of a control (a requirement that sends the real traffic), returns its checks'
+            verdicts.
         lacks_opt_in: the check ran without optional access that its pytest marker `may_need` names.
     """
 
@@ -53,7 +54,10 @@ class Context:
 
 
 def decide(finding: Finding, context: Context, *, is_gap: bool) -> Decision:
-    """Return what a violation or gap means for the gate: waived, advisory, undecided or fails, tried in this order."""
+    """Return whether a finding is waived, advisory, undecided or fails the run (tried in this order), and why.
+
+    `is_gap` says that the finding is a missing fact, and not a violation.
+    """
     advisory = Status.ADVISORY_GAP if is_gap else Status.ADVISORY
     if waivers := _waivers_for(finding, context, is_gap=is_gap):
         return Decision(Status.WAIVED, f"it is waived until {waivers[0].expiry} by {waivers[0].owner}")
@@ -69,7 +73,7 @@ def decide(finding: Finding, context: Context, *, is_gap: bool) -> Decision:
 
 
 def _decide_missing_access(gap: Finding, context: Context) -> Decision | None:
-    """Return the decision for a gap caused by missing access or a withheld measurement; None for other gaps."""
+    """Return the status and reason for a fact that is missing for lack of access, or was withheld; else None."""
     status = Status.ADVISORY_GAP if context.requirement.level is Level.SHOULD else Status.UNDECIDED
     if gap.reason is GapReason.FORBIDDEN:
         return Decision(status, "a permission is missing")
@@ -114,9 +118,10 @@ def _ground_of(finding: Finding, requirement: Requirement) -> Ground | None:
 
 
 def _controls_of(finding: Finding, requirement: Requirement, *, is_gap: bool) -> tuple[str, ...]:
-    """Return the finding's own controls or, for a violation that does not set them, those of its requirement.
+    """Return the ids of a finding's controls: the requirements that measure the traffic which it puts in doubt.
 
-    A gap does not inherit the requirement's controls, because it may hide a violation that has no control.
+    A violation that sets none inherits those of its requirement. A missing fact (`is_gap`) does not, because it may
+    hide a violation that has no control.
     """
     if finding.controls is not None:
         return finding.controls
@@ -124,7 +129,10 @@ def _controls_of(finding: Finding, requirement: Requirement, *, is_gap: bool) ->
 
 
 def _met_controls_of(finding: Finding, context: Context, *, is_gap: bool) -> list[str]:
-    """Return the ids of a finding's applicable controls if all are met and cover its subject; otherwise []."""
+    """Return the ids of the requirements (controls) which measured that the traffic a finding is about works.
+
+    The result is [] unless all applicable controls of the finding are met, and their paths cover its subject.
+    """
     controls = _controls_of(finding, context.requirement, is_gap=is_gap)
     outcomes: dict[str, Outcome] = {}
     paths: list[Location] = []
@@ -138,7 +146,7 @@ def _met_controls_of(finding: Finding, context: Context, *, is_gap: bool) -> lis
 
 
 def _is_measured(location: Location, paths: Sequence[Location]) -> bool:
-    """Return whether the `paths` that a control measured cover a finding's nodes, direction and traffic.
+    """Return whether the measured `paths` cover the nodes, direction and traffic of a finding's `location`.
 
     Empty `paths` mean that whole regions were measured, which covers no finding about one node or protocol.
     An empty `location` is never covered: formatting a subject as a plain string may have dropped its places.
@@ -157,7 +165,10 @@ def _is_measured(location: Location, paths: Sequence[Location]) -> bool:
 
 
 def _connects(paths: Iterable[Location], sources: Sequence[Place], targets: Sequence[Place]) -> bool:
-    """Return whether each source has a path to some target, and each target from some source. No place means any."""
+    """Return whether `paths` lead from each source to some target, and to each target from some source.
+
+    Empty `sources` or `targets` stand for any place.
+    """
     starts: list[Place] = []
     ends: list[Place] = []
     for path in paths:
@@ -179,7 +190,7 @@ def _has(nodes: Iterable[Place], place: Place) -> bool:
 
 
 def decide_verdict(verdict: Verdict, context: Context) -> tuple[Verdict, tuple[Waiver, ...]]:
-    """Give each finding its decision, and remove those that are waived.
+    """Set each finding's `decision`, which says whether it fails the run, and remove the findings that are waived.
 
     Returns:
         The new verdict, which states its worst finding, and the waivers that matched. If all findings are waived, the
@@ -204,7 +215,10 @@ def decide_verdict(verdict: Verdict, context: Context) -> tuple[Verdict, tuple[W
 
 
 def decide_outcome(outcome: Outcome, requirement: Requirement) -> tuple[Decision, ...]:
-    """Return the gate decision for an outcome without findings, such as an error; () if met, waived or inapplicable."""
+    """Return the one `Decision` on whether an outcome without findings, such as an error, fails the run.
+
+    The tuple is empty if the outcome is met, waived or not applicable.
+    """
     if outcome in (Outcome.MET, Outcome.NOT_APPLICABLE, Outcome.WAIVED):
         return ()
     return (decide(Finding("", "", ""), Context(requirement), is_gap=outcome is not Outcome.VIOLATED),)

@@ -27,5 +27,5 @@ class RequirementInconclusive(ObservationError):  # noqa: N818
 
 
 def gap_reason(error: object) -> GapReason | None:
-    """Return the reason of an `ObservationError`. Other exceptions, and errors that are only text, have none."""
+    """Return the category of an `ObservationError`, such as a missing permission; None for other errors or text."""
     return error.gap_reason if isinstance(error, ObservationError) else None

@@ -83,7 +83,7 @@ def grouped[Key: Hashable, Item](pairs: Iterable[tuple[Key, Item]]) -> defaultdi
 def group_by_location[Location: Hashable, Item](
     deviations: Iterable[tuple[Location, Item]],
 ) -> list[tuple[frozenset[Location], list[Item]]]:
-    """Group (location, item) pairs so that items with identical sets of locations form one group.
+    """Group (location, item) pairs into (locations, items), where the items occur at exactly those locations.
 
     Groups are ordered by the number of pairs that they cover, descending, then by first appearance.
     """
@@ -97,7 +97,7 @@ def group_by_location[Location: Hashable, Item](
 
 
 def missing_region_gaps(plan: Plan, observed: Iterable[str], what: str) -> list[Finding]:
-    """Return a gap finding for each planned region that was not observed. `what` names the facts ("its pools")."""
+    """Return a finding that `what` ("its pools") was not observed, for each planned region not in `observed`."""
     known = set(observed)
     return [
         Finding(ClusterRef(region.name), f"{what} to be observed", "nothing was observed")
@@ -107,7 +107,10 @@ def missing_region_gaps(plan: Plan, observed: Iterable[str], what: str) -> list[
 
 
 def missing_pair_gaps(plan: Plan, seen: Container[tuple[str, str]], expected: str, observed: str) -> list[Finding]:
-    """Return a gap finding for each ordered pair of planned regions that is not in `seen`."""
+    """Return a finding of missing facts for each ordered pair of planned regions that is not in `seen`.
+
+    `expected` and `observed` are the texts of each finding.
+    """
     pairs = ((RegionRef(a.name), RegionRef(b.name)) for a, b in plan.ordered_pairs())
     return [Finding(PathRef(*pair), expected, observed) for pair in pairs if pair not in seen]
 

@@ -193,7 +193,7 @@ class Budgets(Section):
 
     @property
     def timeout_factor(self) -> float:
-        """The ratio of `convergence` to its default, but at least 1."""
+        """The factor for extending timeouts: the `convergence` budget divided by its default, but at least 1."""
         return max(1.0, self.convergence / Budgets.convergence)
 
     def extend(self, timeout: timedelta) -> timedelta:
@@ -707,7 +707,7 @@ class PolicyRole(Section):
 
     @property
     def key(self) -> str:
-        """The key of the pods' label; "" if any pod of the namespaces has the role."""
+        """The key of the label that selects the role's pods; "" if any pod of its namespaces has the role."""
         return (self.label or "").partition("=")[0]
 
     @property
@@ -983,9 +983,9 @@ class Plan(Section, kw_only=True):
 
     @property
     def bgp(self) -> BgpTopology:
-        """The BGP topology within a cluster: `cni.bgp`, or by default none for VXLAN without ASNs, else reflectors.
+        """The BGP topology within a cluster: `cni.bgp` if it is set, and route reflectors by default.
 
-        Only Calico with VXLAN can do without BGP.
+        The default is no BGP for Calico with VXLAN if no region has an ASN. Only Calico with VXLAN can do without BGP.
         """
         overlay = self.cni is Cni.CALICO_BGP and self.encapsulation is Encapsulation.VXLAN
         without_bgp = overlay and all(region.as_number is None for region in self.regions)
@@ -1011,7 +1011,7 @@ class Plan(Section, kw_only=True):
 
     @property
     def vpc_routes_pods(self) -> bool:
-        """Whether nodes leave remote pod CIDRs to the VPC's routes: `native`, or Cilium's native routing mode."""
+        """Whether the VPC's routes carry pod traffic between clusters: with the CNI `native`, or Cilium untunnelled."""
         return self.cni is Cni.NATIVE or (self.cni, self.encapsulation) == (Cni.CILIUM_CLUSTERMESH, Encapsulation.NONE)
 
     @property
@@ -1086,7 +1086,7 @@ class Plan(Section, kw_only=True):
 
     @property
     def protects_database(self) -> bool:
-        """Whether `policy` describes the database's policy, and does not only name roles for `flows`."""
+        """Whether the `policy` section has the role `database`, as opposed to only naming roles for `flows`."""
         return self.policy is not None and any(role.name == DATABASE for role in self.policy.all_roles)
 
     def source_regions(self, flow: DeclaredFlow) -> list[str]:

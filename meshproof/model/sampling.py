@@ -39,7 +39,7 @@ class NodeSample:
     peers: int = PEERS
 
     def pairs(self, sources: Iterable[NodeKey], targets: Iterable[NodeKey]) -> Iterator[NodePair]:
-        """Yield the sample's distinct (source, target) node pairs, whatever the order of the arguments' items."""
+        """Yield the sampled (source, target) pairs of distinct nodes. The order of the given nodes has no effect."""
         for senders, receivers in product(self._shuffled(sources), self._shuffled(targets)):
             if senders == receivers:
                 ahead = range(1, min(-(-self.peers // 2), len(senders) - 1) + 1)
@@ -65,7 +65,10 @@ def shuffle_key(seed: str, node: NodeKey) -> bytes:
 
 
 def choose_sample(nodes: Iterable[NodeKey], limit: int, seed: str, peers: int = PEERS) -> NodeSample | None:
-    """Return a sample of node pairs if there are over `limit` ordered pairs and it would omit some; else None."""
+    """Return a sample of node pairs to probe, or None to probe all pairs.
+
+    A sample is used if the nodes form more than `limit` ordered pairs and some region has more than `peers` nodes.
+    """
     sizes = Counter(region for region, _ in set(nodes))
     total = sizes.total()
     return NodeSample(seed, peers) if total * (total - 1) > limit and max(sizes.values()) > peers else None
@@ -77,7 +80,10 @@ def select_pairs(sample: NodeSample | None, sources: Sequence[NodeKey], targets:
 
 
 def remote_targets[Peer: OnNode](peers: Iterable[Peer], sample: NodeSample) -> dict[NodeKey, list[Peer]]:
-    """Return each node's sampled targets in other regions, in the order of `peers`, which has one item per node."""
+    """Return, for each node, the items of `peers` that the sample makes its targets in other regions.
+
+    `peers` has one item per node, and its order is kept.
+    """
     by_node = {(peer.region, peer.node): peer for peer in peers}
     order = {node: index for index, node in enumerate(by_node)}
     targets: dict[NodeKey, list[Peer]] = {}
@@ -92,8 +98,9 @@ def required_pairs(
 ) -> list[NodePair]:
     """Return the node pairs that need a probe result for a verdict to be met: all pairs, unless there is a sample.
 
-    With a sample, these are the probed pairs, and the sampled pairs of each node that was not a source or not a target
-    for some region. The sample itself cannot be required, because it shifts if a node joins or leaves during the run.
+    With a sample, these are the `probed` pairs, plus each sampled pair whose source probed no node in the target's
+    region, or whose target was probed by no node in the source's region. The sample itself cannot be required, because
+    it shifts if a node joins or leaves during the run.
     """
     pairs = select_pairs(sample, sources, targets)
     if sample is None:
@@ -130,9 +137,9 @@ def group_pairs[End](
     probed: Iterable[tuple[End, End]],
     region_of: Callable[[End], str],
 ) -> list[tuple[frozenset[End], list[End]]]:
-    """Group failed (source, target) pairs into (sources, targets), whose targets failed from the same sources.
+    """Group failed (source, target) pairs into (sources, targets): the targets that failed from the same sources.
 
-    With a `sample`, each target is probed from other sources, so targets would not be grouped. If all probes from one
+    With a `sample`, each target has different sources, so that rule would group nothing. If all `probed` pairs from one
     region to another failed, they therefore form one group.
     """
     pairs = list(dict.fromkeys(failed))

@@ -106,13 +106,13 @@ class Notation:
     after: bool = False
 
     def __get_pydantic_core_schema__(self, source: Any, handler: GetCoreSchemaHandler) -> Any:
-        """Add `parse` and `format` to the type."""
+        """Return the type's pydantic schema, with `parse` as a validator and `format` as the serializer."""
         validator = core.no_info_after_validator_function if self.after else core.no_info_before_validator_function
         serializer = core.plain_serializer_function_ser_schema(self.format) if self.format else None
         return validator(self.parse, handler(source), serialization=serializer)
 
     def __get_pydantic_json_schema__(self, source: Any, handler: GetJsonSchemaHandler) -> dict[str, Any]:
-        """Return `schema`; if it is a function, applied to the schema of the type."""
+        """Return the JSON schema: `schema`, or else the type's own. A callable `schema` gets the type's own to edit."""
         return self.schema(handler(source)) if callable(self.schema) else dict(self.schema or handler(source))
 
 
@@ -134,7 +134,7 @@ class FromMapping:
         return serialize({item.name: item for item in items} if self.named else dict(items))
 
     def __get_pydantic_core_schema__(self, source: Any, handler: GetCoreSchemaHandler) -> Any:
-        """Validate and serialize as a mapping."""
+        """Return a pydantic schema that reads a mapping into a tuple, and serializes the tuple as a mapping."""
         mapping = core.dict_schema(handler.generate_schema(self.keys), handler.generate_schema(self.values))
         serializer = core.wrap_serializer_function_ser_schema(self._serialize, schema=mapping)
         return core.no_info_after_validator_function(self._items, mapping, serialization=serializer)
@@ -145,7 +145,7 @@ class Filled:
 
     @staticmethod
     def __get_pydantic_core_schema__(source: Any, handler: GetCoreSchemaHandler) -> Any:
-        """Accept null."""
+        """Return the type's pydantic schema, extended to accept null."""
         return {"type": "nullable", "schema": handler(source)}
 
 

@@ -42,7 +42,7 @@ class SetupStep(str, Enum):
 
 @dataclass(frozen=True)
 class Correction:
-    """The step that a finding shows to be missing or wrong.
+    """The step of setting up the mesh that a finding shows to be missing or wrong.
 
     Attributes:
         is_inferred: the step follows from measurements, not from an object. Another violation can then explain it.

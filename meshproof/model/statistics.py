@@ -5,7 +5,7 @@ from math import ceil, exp, lgamma, log, log1p
 
 
 def binomial_tail(events: int, trials: int, probability: float) -> float:
-    """Return the probability of at least that many events in independent trials."""
+    """Return the probability of `events` or more events in `trials` independent trials, each with `probability`."""
     if events <= 0 or probability >= 1:
         return 1.0
     if probability <= 0 or events > trials:

@@ -37,7 +37,7 @@ class UnreachableCluster:
 
     @property
     def observed(self) -> str:
-        """The cluster's state with the evidence, to follow the name of the region."""
+        """A clause on the cluster's state and the evidence for it, which reports put after the region's name."""
         sources = format_list(self.asked_from)
         if self.lost:
             state = "was lost during the run" if self.during_run else "is lost"
@@ -62,7 +62,7 @@ class UnreachableCluster:
         )
 
     def as_finding(self) -> Finding:
-        """Return a violation if the region is lost, and otherwise a gap."""
+        """Return a finding: a violation if the region is down or cut off, and otherwise one of missing facts."""
         finding = Finding(RegionRef(self.region), "to respond", self.observed, advice=self.next_check)
         if self.lost:
             return replace(finding, layer=Layer.AVAILABILITY, decision=Decision(Status.FAILS, "a region is lost"))
@@ -73,7 +73,7 @@ class UnreachableCluster:
 
 
 def unreachable_verdict(clusters: Sequence[UnreachableCluster]) -> Verdict:
-    """Return the verdict on unreachable clusters: a violation for each lost region, and a gap for each other."""
+    """Return a verdict with a violation for each region that is down or cut off, and missing facts for the others."""
     return conclude(
         expected="every cluster responds",
         examined=0,
@@ -125,7 +125,11 @@ def _attributed(finding: Finding, cluster: UnreachableCluster) -> Finding:
 
 
 def depends_on(location: Location, region: str) -> bool:
-    """Return whether a location is in the region or has an end there, and includes no path between other regions."""
+    """Return whether every path or place in `location` involves `region`.
+
+    For a path, all sources or all targets must be in the region. Any other location must include the region, and at
+    most one other.
+    """
     sources = {place.region for place in location.places}
     if location.targets:
         return {region} in (sources, {place.region for place in location.targets})

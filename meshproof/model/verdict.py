@@ -52,7 +52,7 @@ class GapReason(str, Enum):
 
 
 class Status(str, Enum):
-    """What a finding means for the default gate. Members are ordered best to worst."""
+    """Whether a finding fails the run under the default `--gate`. Members are ordered best to worst."""
 
     WAIVED = "waived"
     ADVISORY_GAP = "advisory-gap"
@@ -80,7 +80,7 @@ class Status(str, Enum):
 
 @dataclass(frozen=True)
 class Decision:
-    """The status of a finding, and the rule that gave it as a clause that can follow "because".
+    """Whether a finding fails the run (`status`), and why (`reason`, a clause that can follow "because").
 
     `opt_in` is true if something was not observed because that needs access which a run does not get by default.
     """
@@ -250,7 +250,7 @@ class Verdict:
 
     @property
     def decisions(self) -> tuple[Decision, ...]:
-        """The distinct decisions of the verdict's findings."""
+        """The distinct `Decision`s of the findings, each of which says whether a finding fails the run, and why."""
         return tuple(dict.fromkeys(finding.decision for finding in self.findings if finding.decision))
 
 
@@ -335,7 +335,10 @@ def conclude(
 
 
 def with_findings(verdict: Verdict, violations: Iterable[Finding], gaps: Iterable[Finding] = ()) -> Verdict:
-    """Return a verdict rebuilt from other findings; the same one, with its own summary, if they are unchanged."""
+    """Return the verdict concluded again from these violations and gaps (missing facts) instead of its own findings.
+
+    If they equal its own findings, `verdict` itself is returned, so that it keeps its summary.
+    """
     violations, gaps = tuple(violations), tuple(gaps)
     if violations + gaps == verdict.findings:
         return verdict

@@ -8,7 +8,10 @@ KeyPath = tuple[str | int, ...]
 
 
 def walk(root: yaml.Node) -> Iterator[tuple[KeyPath, yaml.Node, yaml.Node]]:
-    """Yield (location, node that gives its line, value node), visiting aliased nodes once."""
+    """Yield (key path, key node, value node) for each value in a YAML document, visiting aliased nodes once.
+
+    The key node gives the line number. For a list item or the root, it is the value node itself.
+    """
     seen: set[int] = set()
     pending: list[tuple[KeyPath, yaml.Node, yaml.Node]] = [((), root, root)]
     while pending:
@@ -24,7 +27,10 @@ def walk(root: yaml.Node) -> Iterator[tuple[KeyPath, yaml.Node, yaml.Node]]:
 
 
 def duplicate_keys(root: yaml.Node) -> Iterator[tuple[KeyPath, yaml.Node, int, int]]:
-    """Yield (location, value node, line, line of the first) for each repeated key. PyYAML would keep only the last."""
+    """Yield (key path, value node, line of the repetition, line of the first use) for each repeated mapping key.
+
+    PyYAML would keep only the last value.
+    """
     for location, _, node in walk(root):
         lines: dict[str, int] = {}
         for key, value in node.value if isinstance(node, yaml.MappingNode) else ():

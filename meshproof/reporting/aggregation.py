@@ -119,7 +119,7 @@ class CheckResult:
         )
 
     def decisions_in(self, requirement: Requirement) -> tuple[Decision, ...]:
-        """Return the gate's decisions on the check's findings or, if it has none, the decision on its verdict."""
+        """Return the `Decision`s on whether the check's findings fail the run; without any, that for its verdict."""
         return self.decisions or decide_outcome(self.verdict, requirement)
 
     @property
@@ -165,7 +165,7 @@ class RequirementResult:
 
     @property
     def statuses(self) -> frozenset[Status]:
-        """The statuses of the checks' findings, or else that of the requirement's verdict."""
+        """The gate statuses (such as advisory or fails) of the checks' findings, or else of the overall verdict."""
         decisions: list[Decision] = []
         for check in self.checks:
             if not check.is_omitted:
@@ -347,7 +347,7 @@ def _results_by_requirement(
     fleet: Fleet | None,
     problem: str | None,
 ) -> dict[str, list[CheckResult]]:
-    """Return one result for each selected check that has a requirement."""
+    """Return, by requirement id, one result for each selected check, merged from its pytest phases."""
     phases_by_check = grouped((phase.nodeid, phase) for phase in phase_results)
     results: dict[str, list[CheckResult]] = {}
     for check in selected:
@@ -361,7 +361,7 @@ def _results_by_requirement(
 
 
 def _is_needed(check: SelectedCheck, catalogue: Catalogue, fleet: Fleet | None) -> bool:
-    """Return whether a check applies to the environment and its requirement cannot be met without it."""
+    """Return whether a check is needed for its requirement: it applies to the environment and is not supplementary."""
     if check.requirement is None or check.supplementary:
         return False
     return not _inapplicable(catalogue.get(check.requirement), fleet, check.needs)

@@ -249,7 +249,10 @@ class _Basis:
 
 
 def _unverified_places(row: RequirementResult, results: RunResults) -> list[Place]:
-    """Return the regions, nodes or pods that account for all gaps of an otherwise met requirement; else []."""
+    """Return the regions, nodes or pods to which an inconclusive requirement's missing facts are confined.
+
+    The requirement is met everywhere else. The result is [] if that is not known, or it is not inconclusive.
+    """
     if row.verdict is not Outcome.INCONCLUSIVE or row.partial:
         return []
     decided = (Outcome.MET, Outcome.NOT_APPLICABLE)
@@ -278,7 +281,7 @@ def _can_refute(finding: Finding, question: Question) -> bool:
 
 
 def _is_relevant(row: RequirementResult, question: Question) -> bool:
-    """Return whether a requirement has no findings, or one that can make the answer to `question` "no"."""
+    """Return whether a requirement's result can make the answer to `question` "no"; True if it has no findings."""
     findings = [located.finding for located in row.violations]
     findings = findings or [finding for check in row.checks for finding in check.findings]
     return not findings or any(_can_refute(finding, question) for finding in findings)
@@ -316,7 +319,8 @@ def _answer_in_incident(
 ) -> tuple[Answer, str]:
     """Return the answer and sentence about survival during an incident: what one more loss would do now.
 
-    Well-placed replicas alone do not show that.
+    Well-placed replicas alone do not show that. The given `sentence` is kept if a violation makes the answer "no" and
+    the database's present state adds nothing.
     """
     state = database.state
     if state.quorum.holds is False:
@@ -364,7 +368,7 @@ def _reason_for_doubt(basis: _Basis, *, is_prediction: bool) -> str:
 
 
 def _lower_first(sentence: str) -> str:
-    """Return a sentence as a clause. An abbreviation, such as DNS, keeps its capitals."""
+    """Return a sentence with its first letter in lower case, unless it begins with an abbreviation such as DNS."""
     return sentence if sentence[:2].isupper() and sentence[1].isalpha() else sentence[0].lower() + sentence[1:]
 
 
@@ -471,7 +475,10 @@ def _describe_other_clusters(count: int) -> str:
 
 
 def _describe_nodes(measured: Measured) -> str:
-    """Name the probed nodes in an answer, as "All" only if none was excluded, absent or left out of a sample."""
+    """Return the phrase for the probed nodes in an answer, such as "The 8 probed nodes of 12".
+
+    It is "All 12 nodes" only if none was excluded, absent or left out of a sample.
+    """
     if not 0 < measured.probed_nodes <= measured.nodes:
         return "The checked nodes"
     if measured.probed_nodes < measured.nodes:
@@ -506,7 +513,7 @@ def _notes(basis: _Basis, run: _Run) -> Iterator[str]:
 
 
 def _reservations(basis: _Basis, plan: Plan) -> Iterator[str]:
-    """Yield the caveats of an answer that no violation refutes, such as waivers and advisories."""
+    """Yield short caveats, such as "waived" or a count of advisories, for an answer that no violation makes "no"."""
     if basis.waived:
         yield "waived"
     yield from (f"{row.requirement.id} is {row.verdict.value}" for row in basis.failed if row is not basis.stated)
@@ -536,7 +543,10 @@ def _why_undecided(basis: _Basis) -> str:
 
 
 def _survival_scope(plan: Plan, outages: Sequence[OutageEntry]) -> Iterator[str]:
-    """Yield the notes of the survival answer: which regions were lost singly, and which databases are exempt."""
+    """Yield the survival answer's notes: the regions that an outage took down alone, and `database.single_region`.
+
+    The notes are "REGIONS lost" and "NAMES exempt". One that would list nothing is left out.
+    """
     losses = [outage.lost for outage in outages if outage.mode in REGION_LOSS_MODES]
     lost = sorted({regions[0] for regions in losses if len(regions) == 1})
     if lost:

@@ -132,9 +132,10 @@ def _replace_symptoms(result: CheckResult, symptoms: Collection[Finding], change
 
 
 def _mark_symptoms(result: CheckResult, symptoms: Collection[Finding], change: Finding, cause: str) -> CheckResult:
-    """Return a check result whose `symptoms` follow from the requirement `cause`, with the advice of `change`.
+    """Return a check result with the findings in `symptoms` marked as effects of violating the requirement `cause`.
 
-    A symptom explains no other finding, refutes no answer, and shows no Kubernetes object to be wrong.
+    They get the cause and advice of `change`, an added or removed region. A symptom explains no other finding, refutes
+    no answer, and shows no Kubernetes object to be wrong.
     """
 
     def mark(finding: Finding) -> Finding:

@@ -113,7 +113,7 @@ class Report:
     database: PresentState | None = None
 
     def family[F](self, name: str, default: F) -> F:
-        """Return a family of facts, or the default if it is missing or unreadable."""
+        """Return the run's facts with this name, such as "routing"; `default` if they are missing or unreadable."""
         return self._facts.read(name, type(default)) or default
 
     @cached_property
@@ -138,7 +138,10 @@ class Report:
         return "; ".join(parts)
 
     def confirm(self, row: RequirementResult, findings: Sequence[LocatedFinding] = ()) -> str:
-        """Return a read-only shell command that shows a requirement's violation, or these findings of it; or ""."""
+        """Return a read-only shell command that shows a requirement's violation; "" if there is none.
+
+        If `findings` are given, the command is chosen for them instead of the deciding check's violations.
+        """
         check = row.deciding_check
         if not (self.fleet and check and row.verdict is Outcome.VIOLATED):
             return ""
@@ -391,7 +394,7 @@ def _setting(findings: Sequence[LocatedFinding]) -> Setting | None:
 
 
 def _row_advice(row: RequirementResult) -> str:
-    """Return the advice of a violated requirement. One that follows from another has none of its own."""
+    """Return the advice text for a violated requirement; "" if it is not violated, or another violation explains it."""
     if row.verdict is not Outcome.VIOLATED or row.follows_from:
         return ""
     violations = row.deciding_check.violations if row.deciding_check else ()
@@ -494,7 +497,10 @@ def _advice_data(cause: RootCause, requirement: Requirement, report: Report) -> 
 
 
 def _script_data(fixes: Sequence[Fix], fleet: Fleet, inventory: Inventory) -> dict[str, Any]:
-    """Return the script for the fixes, and its clusters; {} if it would lack a fix or contain a credential."""
+    """Return {"apply": a shell script that makes the fixes, "clusters": the clusters that it reads or changes}.
+
+    The result is {} if a fix has no commands, or a command contains a credential.
+    """
     commands = [command for fix in fixes for command in fix.commands]
     if not all(fix.commands for fix in fixes) or any(map(_has_credential, commands)):
         return {}

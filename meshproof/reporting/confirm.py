@@ -210,7 +210,7 @@ def _kubectl(fleet: Fleet, inventory: Inventory, region: str) -> list[str]:
 
 
 def _client(program: str, fleet: Fleet, inventory: Inventory, region: str) -> list[str]:
-    """Return the words that run kubectl or helm against a region's cluster."""
+    """Return the start of a command line that runs `program` (kubectl or helm) against a region's cluster."""
     servers = [node for node in inventory.registered_nodes if node.label(CONTROL_PLANE) is not None]
     server = next((node for node in servers if node.region == region), None)
     if server and _lab_name(inventory):  # it has both, and an administrator's kubeconfig
@@ -252,7 +252,7 @@ def _placeholders(
 
 
 def _agent_placeholders(pod: Pod, kubectl: list[str]) -> Iterator[tuple[str, list[str]]]:
-    """Yield the words that run a command in a pod, if it is a CNI's agent."""
+    """Yield (placeholder name, `kubectl exec` command prefix) if the pod is a Calico or Cilium agent."""
     for name, (label, container) in _AGENTS.items():
         if _is_agent(pod, label):
             yield name, [*kubectl, "-n", pod.namespace, "exec", pod.name, "-c", container, "--"]
@@ -266,5 +266,8 @@ def _cilium_namespace(inventory: Inventory, region: str) -> str:
 
 
 def _is_agent(pod: Pod, label: str) -> bool:
-    """Return whether a pod is the CNI's agent. Any tenant can copy the label, so it needs the host network too."""
+    """Return whether a pod is a CNI agent: its `k8s-app` label equals `label`, and it uses the host network.
+
+    The label alone is not enough, because any tenant can copy it.
+    """
     return pod.host_network and ("k8s-app", label) in pod.labels

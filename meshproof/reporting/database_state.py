@@ -135,7 +135,7 @@ class PresentState:
 
     @property
     def _obstacle(self) -> str:
-        """A clause on why even a loss that keeps all quorums is unsafe now; "" if there is no such reason."""
+        """A clause on why losing a member is unsafe now, even if all quorums would hold; "" if there is no reason."""
         state = self.state
         refusal = "" if _with_liveness(state, Liveness.DEAD) else self.refusal()  # a dead member is reason enough
         critical = {loss.member for loss in state.losses if has_system_range(loss.units)}
@@ -180,7 +180,10 @@ def _name_part(plan: Plan, regions: Sequence[str]) -> str:
 
 
 def _has_answered(state: DatabaseState, database: Database) -> bool:
-    """Return whether SQL was tried in a region with a live member, and no login, statement or canary has failed."""
+    """Return whether the database answered SQL: a login was tried in a region with a live member, and nothing failed.
+
+    A failed login, statement or canary query, or a partition between the members, makes the result False.
+    """
     logins = _logins(state, database)
     if not logins or _describe_sql_failure(database, logins):
         return False
@@ -283,7 +286,7 @@ def _describe_losses(state: DatabaseState) -> str:
 
 
 def _name_targets(state: DatabaseState, losses: Iterable[Loss]) -> Iterator[str]:
-    """Yield names for what `losses` take away in each region: members, "any member in REGION", or the region.
+    """Yield a name for each thing whose loss is in `losses`: a member's name, "any member in REGION", or a region.
 
     The region is named only if it has one member, or if `losses` has no loss of a single member in it.
     """

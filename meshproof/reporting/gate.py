@@ -28,7 +28,7 @@ WAIVER_LINE = "{status}: {requirement} for objects '{object}', until {expiry}, b
 
 
 def describe_risk(requirement: Requirement) -> str:
-    """Return the text on what an advisory of this requirement risks, and on whether it blocks database outages."""
+    """Return the text on the risk of violating a requirement, with a note if a violation blocks database outages."""
     if requirement.refuses_outage:
         return f"{requirement.risk} Database outages are refused until you fix or waive it."
     return requirement.risk
@@ -49,7 +49,10 @@ class GateEffect:
 
 
 def _has_evaluated_facts(check: CheckResult) -> bool:
-    """Return whether a check judged any facts. One with only advisories or waived findings counts too."""
+    """Return whether a check had facts to judge: it is met, or has a violation, an advisory or a waived finding.
+
+    An unmet check with a `gap_reason`, such as a missing permission, does not count.
+    """
     if check.verdict is Outcome.MET:
         return True
     if check.gap_reason is not None:
@@ -145,7 +148,10 @@ class Gate:
         return (requirement.id, *questions, requirement.area, ALL)
 
     def _effect(self, decision: Decision, *, in_scope: bool) -> GateEffect:
-        """Return a decision's effect on the exit code. Unlike a gap, a violation fails outside the scope too."""
+        """Return the exit code that a finding's `Decision` calls for, with the reason.
+
+        A missing fact fails the run only if its requirement is `in_scope`. A violation fails it outside the scope too.
+        """
         status = decision.status
         if status is Status.WAIVED:
             return GateEffect(EXIT_MET, decision.reason)
@@ -238,7 +244,10 @@ class Gate:
 
     @property
     def unneeded_exclusions(self) -> tuple[str, ...]:
-        """The entries of `scope.exclude` that exclude only met requirements, and so can only hide later gaps."""
+        """The entries of `scope.exclude` that exclude only met requirements; () if the run has `filters`.
+
+        Such an entry has no use now, and can hide missing facts in a later run.
+        """
         if self.filters:
             return ()
         return tuple(filter(self._excludes_only_met, self.scope.exclude))

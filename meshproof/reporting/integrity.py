@@ -43,7 +43,7 @@ def listed_digests(folder: Path) -> dict[str, str]:
 
 
 def covers_environment(names: Iterable[str]) -> bool:
-    """Return whether the paths listed in SHA256SUMS include the provider's directory."""
+    """Return whether any of the paths from SHA256SUMS (`names`) is in the run folder's environment/ directory."""
     return any(name.startswith(f"{ENVIRONMENT}/") for name in names)
 
 
@@ -94,7 +94,11 @@ def _read_checksums(folder: Path) -> bytes:
 
 
 def _digests(folder: Path, *, environment: bool) -> dict[str, str | None]:
-    """Return digests by relative path. Symlinks and special files are never read, and have None."""
+    """Return the SHA-256 hex digests of a run folder's files, by relative path.
+
+    The directory environment/ is included only with `environment`. Symlinks and special files are never read, and have
+    None.
+    """
     digests: dict[str, str | None] = {}
     for path in sorted(folder.rglob("*")):
         name = path.relative_to(folder).as_posix()

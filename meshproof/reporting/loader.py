@@ -22,14 +22,14 @@ _INPUTS = (COMPLIANCE_JSON, MANIFEST, "fleet.json", "facts/", "survival/")
 
 
 class FactReader:
-    """Reads the facts/ folder of a run whose gathering has ended. Each family is parsed once."""
+    """A reader of the facts/ folder of a run whose gathering has ended. Each file is parsed only once."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._families: dict[str, Any] = {}
 
     def read[F](self, family: str, kind: type[F]) -> F | None:
-        """Return a family of facts; None if it was not gathered or has another version's format."""
+        """Parse the facts file of `family` ("routing") as `kind`; None if missing or in another version's format."""
         if family not in self._families:
             self._families[family] = read_optional(facts_file(self._folder, family), kind)
         return cast(F | None, self._families[family])
@@ -48,7 +48,7 @@ class FinishedRun:
         return read_optional(self.folder / "fleet.json", Fleet)
 
     def facts[F](self, family: str, kind: type[F]) -> F | None:
-        """Return a family of facts, as `FactReader.read` does."""
+        """Return the run's facts on `family` ("routing") as `kind`; None if missing or in another version's format."""
         return self._facts.read(family, kind)
 
     @cached_property

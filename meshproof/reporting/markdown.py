@@ -66,7 +66,7 @@ def _links(records: Iterable[EvidenceRecord]) -> str:
 
 
 def _literal(text: object) -> str:
-    """Escape as `_cell` does, and disable code spans and emphasis."""
+    """Escape text for a Markdown table cell or list item, so that even code spans and emphasis show literally."""
     return _cell(re.sub(r"[\\`*_\[\]]", r"\\\g<0>", str(text)))
 
 

@@ -86,12 +86,12 @@ class GateInfo(_Model):
 
     @property
     def label(self) -> str:
-        """The words that reports show for `result`."""
+        """The run's overall result as reports show it, such as "FAILED" or "PASSED (incomplete)"."""
         return label_result(self.result)
 
     @property
     def warning(self) -> str:
-        """The warning that `scope.exclude` lists requirements that are all met; "" if it does not."""
+        """A warning that names the needless entries of `scope.exclude`, whose requirements are all met; or ""."""
         if not self.unneeded_exclusions:
             return ""
         names = format_list(self.unneeded_exclusions)
@@ -193,7 +193,7 @@ class RequirementEntry(_Model):
 
     @property
     def mark(self) -> Mark:
-        """The mark of the requirement's worst finding."""
+        """The severity that reports show: "ok" if the requirement is met, or else that of its worst finding."""
         return "ok" if self.verdict is Outcome.MET else worst_mark(entry.mark for entry in self.marks)
 
     @property
@@ -298,7 +298,7 @@ class RootCauseEntry(_Model):
 
     @property
     def step_text(self) -> str:
-        """The missing step of the set-up, and the steps that are done; "" if the cause is no such step."""
+        """The mesh set-up step that is missing or wrong, with the steps already done; "" for other kinds of cause."""
         if not self.step:
             return ""
         names = [step.value for step in self.confirmed_steps]
@@ -413,7 +413,7 @@ class Compliance(_Model):
         return [row for row in self.requirements if row.area == area]
 
     def mark_of(self, ids: Iterable[str]) -> Mark:
-        """Return the worst mark of some requirements; neutral if there are none."""
+        """Return the worst mark ("failed" to "ok") among the requirements `ids`; "neutral" if there are none."""
         return worst_mark(self.requirement(identifier).mark for identifier in ids)
 
     def count_labels(self, area: str = "") -> dict[str, int]:
@@ -423,7 +423,7 @@ class Compliance(_Model):
 
     @property
     def has_results(self) -> bool:
-        """Whether any check ended. None does after a failed setup or an empty selection."""
+        """Whether any check has run to its end; False after a failed setup or an empty selection."""
         return any(row.ended for row in self.requirements)
 
     @property
@@ -439,7 +439,7 @@ class Compliance(_Model):
 
     @property
     def obstacles(self) -> list[Finding]:
-        """The gaps that explain why a cluster or a node could not be observed, and that have advice."""
+        """The findings that explain why a cluster or a node could not be observed, and that come with advice."""
         checks = (check for row in self.requirements if row.id == NODES_REQUIREMENT for check in row.tests)
         findings = dict.fromkeys(finding for check in checks for finding in check.findings)
         return [gap for gap in findings if gap.reason and gap.advice]
@@ -473,7 +473,10 @@ class Compliance(_Model):
 
     @property
     def causes(self) -> dict[str, RootCauseEntry]:
-        """The root cause and the other causes, by heading. One that does not fail the gate is headed as an advisory."""
+        """The root cause and the other causes, by their heading in reports, such as "Root cause" or "Root cause 2".
+
+        A cause that does not fail the gate has the heading "Advisory".
+        """
         causes = {self.cause_label: self.root_cause} if self.root_cause else {}
         counts = Counter(causes.keys())
         for cause in self.other_causes:
@@ -484,7 +487,7 @@ class Compliance(_Model):
         return causes
 
     def traced(self, cause: RootCauseEntry) -> str:
-        """Return the summary of a packet trace that locates a cause's loss; "" if no trace adds information."""
+        """Return the summary of the packet trace that shows where `cause` drops packets; "" if no trace helps."""
         if cause.is_known:  # which is more exact than a hop
             return ""
         if cause.step and cause.step.shares_identities:  # without the updates, packets are lost at any hop
@@ -525,7 +528,10 @@ class Compliance(_Model):
 
     @property
     def untested_by_prerequisite(self) -> list[tuple[str, list[RequirementEntry]]]:
-        """The untested requirements, by the first thing to grant or else by reason. Those that fail come first."""
+        """The untested requirements in groups, as (heading, requirements). Groups that fail the gate come first.
+
+        The heading is "needs X", where X is the first thing that the user must grant, or else why they are untested.
+        """
         rows = (self.requirement(identifier) for _, ids in self.untested for identifier in ids)
         groups = grouped((f"needs {row.prerequisites[0]}" if row.prerequisites else row.reason, row) for row in rows)
         return sorted(groups.items(), key=lambda group: (group[1][0].id not in self.gate.blocking, -len(group[1])))

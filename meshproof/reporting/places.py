@@ -70,7 +70,10 @@ def _summarize_paths(paths: Sequence[Location]) -> str:
 
 
 def involves(location: Location, places: Collection[Place]) -> bool:
-    """Return whether all sources or all targets of a location, or either end of a link, are within `places`."""
+    """Return whether a finding's location has all its sources, or all its targets, within `places`.
+
+    For a link, either end suffices. A node or pod is also within `places` if its region is listed.
+    """
 
     def is_within(place: Place) -> bool:
         return place in places or Place(place.region) in places
@@ -81,7 +84,7 @@ def involves(location: Location, places: Collection[Place]) -> bool:
 
 
 def common_place(locations: Sequence[Location]) -> Place | None:
-    """Return the only node or pod, or else the only region, that all locations involve."""
+    """Return the one node or pod, or else the one region, that all locations involve; None if none is unique."""
     ends = {place for location in locations[:1] for place in _ends(location)}
     regions = {Place(place.region) for place in ends}
     for candidates in (ends - regions, regions):
@@ -92,9 +95,9 @@ def common_place(locations: Sequence[Location]) -> Place | None:
 
 
 def describe_partition(regions: Sequence[str], results: Mapping[RegionPair, Collection[bool]]) -> str:
-    """Return the sentence for the pairs of regions between which all probes failed; "" if there is none.
+    """Return a sentence that names the pairs of regions between which all probes failed; "" if there are none.
 
-    `results` has the distinct results of the conclusive probes of each ordered pair.
+    `results` has, for each (source, target) pair, the distinct results of its conclusive probes; True means passed.
     """
     pairs = list(permutations(regions, 2))
     cut = [pair for pair in pairs if set(results.get(pair, ())) == {False}]

@@ -22,7 +22,7 @@ def step_status(verdict: Outcome, *, fails_gate: bool) -> Status:
 
 
 def describe_finding(finding: Finding) -> str:
-    """Return a finding and its decision in one line."""
+    """Return a finding as one line: "SUBJECT: expected X; observed Y", then any "[STATUS: reason for it]"."""
     text = f"{finding.subject}: expected {finding.expected}; observed {finding.observed}"
     return f"{text} [{finding.status.value}: {finding.decision.reason}]" if finding.decision else text
 
@@ -45,14 +45,17 @@ def finding_status(compliance: Compliance, row: RequirementEntry, finding: Findi
 
 
 def status_message(compliance: Compliance, row: RequirementEntry) -> str:
-    """Return "VERDICT: reason" for a requirement, with a note if the verdict does not imply its effect on the gate."""
+    """Return "VERDICT: reason" for a requirement, for JUnit and Allure.
+
+    A note in parentheses is added if the verdict is an advisory, or is violated or inconclusive yet passes the gate.
+    """
     tolerated = row.verdict in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) and row.id not in compliance.gate.blocking
     note = f" ({row.gate or 'does not fail the gate'})" if tolerated or row.label != row.verdict.value else ""
     return f"{row.label}: {row.reason}{note}"
 
 
 def gate_error(compliance: Compliance) -> str | None:
-    """Return the reasons for a nonzero exit code that no requirement shows, such as an expired waiver; or None."""
+    """Return why the run failed apart from its requirements' verdicts, such as an expired waiver; or None."""
     expired = [
         f"waiver {WAIVER_LINE.format(**dict(waiver))}" for waiver in compliance.waivers if waiver.status == "expired"
     ]

@@ -124,7 +124,7 @@ def _plain(text: str, **_styles: bool) -> str:
 
 
 def _make_room(screen: _Screen, fields: Sequence[_Field]) -> _Screen:
-    """Return `screen` with "yes" answers shortened one by one, until `fields` fit too.
+    """Return `screen` with its "yes" answers shortened one by one, until the terminal has room for `fields`.
 
     A shortened answer loses its explanatory sentence, and keeps its notes.
     """
@@ -292,7 +292,7 @@ def _errors(compliance: Compliance) -> Iterator[_Field]:
 
 
 def _empty_selection(compliance: Compliance) -> list[str]:
-    """Return why no applicable check was selected; nothing if one was."""
+    """Return lines that explain why the run has selected no applicable check; [] if it has selected one."""
     selected = [row for row in compliance.requirements if row.tests]
     if not selected:
         return ["no check matches the selection"]
@@ -362,7 +362,7 @@ def _what_is_wrong(cause: RootCauseEntry) -> str:
 
 
 def _first_violation(rows: Sequence[RequirementEntry]) -> str:
-    """Say what is wrong in the first of some requirements, and count the others."""
+    """Return "ID: reason" for the first requirement in `rows`, with "and N more in the report" after the id."""
     first, *others = rows
     name = f"{first.id} and {len(others)} more in the report" if others else first.id
     return f"{name}: {first.reason}"
@@ -393,7 +393,8 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
 def _advice(cause: RootCauseEntry, priority: _Priority) -> _Field:
     """Return the summary's field with a root cause's fix or next check.
 
-    If the fix has a script, its impact is only in the report, unless the fix interrupts database members.
+    The field includes the fix's impact if the fix has no script or interrupts database members. Otherwise the impact is
+    only in the report.
     """
     sentences = [cause.remedy]
     if others := cause.changes[1:]:
@@ -416,7 +417,7 @@ def _advisory(compliance: Compliance, heading: str, cause: RootCauseEntry) -> It
 
 
 def _areas(compliance: Compliance, rows: Sequence[RequirementEntry]) -> str:
-    """Name the areas of some requirements, starting with that which has most of them."""
+    """Return a phrase that names the catalogue areas of `rows`, starting with the area that has most of them."""
     names = {area.id: area.name for area in compliance.areas}
     members = grouped((names[row.area], row) for row in rows)
     first, *others = sorted(members, key=lambda name: -len(members[name]))

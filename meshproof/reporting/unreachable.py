@@ -31,9 +31,9 @@ def with_unreachable(
 
 
 def _outdated(met: CheckResult, clusters: Sequence[UnreachableCluster]) -> CheckResult:
-    """Return a met check result as inconclusive, with a gap for each cluster that became unreachable meanwhile.
+    """Return a check result changed from met to inconclusive, because `clusters` became unreachable during the run.
 
-    The result may predate the loss of those clusters.
+    The result may predate the loss of those clusters, so each one's present state is recorded as unobserved.
     """
     error = "its cluster became unreachable during the run"
     gaps = [Gap(cluster.region, "the present state", error, reason=GapReason.UNOBSERVED) for cluster in clusters]

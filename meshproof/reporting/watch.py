@@ -38,7 +38,10 @@ def write_records(run: Run, fleet: Fleet, records: Sequence[Outage]) -> tuple[Ev
 def watch_gate(
     run: Run, fleet: Fleet, catalogue: Catalogue, verdicts: Mapping[str, Verdict], evidence: tuple[EvidenceRecord, ...]
 ) -> Gate:
-    """Return the gate over exactly the requirements in `verdicts`, with the environment file's waivers for them."""
+    """Return the `Gate` that decides whether `meshproof watch` passes, from `verdicts` (by requirement id).
+
+    Other requirements do not count. The environment file's waivers apply.
+    """
     today = run.started.date()
     waivers = tuple(waiver for waiver in fleet.plan.waivers if waiver.requirement in verdicts)
     checks = []

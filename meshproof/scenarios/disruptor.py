@@ -66,10 +66,12 @@ class Disruptor:
         plan: Callable[[], OutageSteps],
         precondition: Callable[[], None] = lambda: None,
     ) -> Iterator[None]:
-        """Keep a disruption in effect during the block. `precondition` refuses it by raising PreconditionError.
+        """Inject a disruption in `regions`, keep it in effect during the block, and then roll it back.
+
+        `plan` returns the steps to run. `precondition` can refuse the disruption by raising PreconditionError.
 
         Raises:
-            RequirementInconclusive: it was refused, or could not be injected or rolled back.
+            RequirementInconclusive: the disruption was refused, or could not be injected or rolled back.
         """
         fleet = self.guard.fleet
         description = f"disruption of {disruption.target(fleet.plan)} in {format_list(regions)}"

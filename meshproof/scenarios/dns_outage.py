@@ -91,7 +91,10 @@ class DnsOutage:
         poll(holds_everywhere, until=bool, within=within)
 
     def restart(self, region: str, *, only_one: bool = False) -> Condition:
-        """Force-delete one or all CoreDNS pods of a region; return a condition that as many are Ready as before."""
+        """Force-delete all CoreDNS pods of a region, or with `only_one` the first.
+
+        Return a condition that holds once the region has as many Ready CoreDNS pods as it had pods before.
+        """
         before = self._servers(region)
         deleted = before[:1] if only_one else before
         steps = partial(plan_pod_deletion, self._clusters.fleet.cluster(region), deleted, grace_seconds=0)

@@ -73,7 +73,10 @@ class GlobalServiceScenario:
         return condition
 
     def _require_other_backends(self, cluster: Cluster, observer: ProbePod, pod: ProbePod) -> None:
-        """Raise ProbeError unless the other backends answer directly. A Ready probe pod may lack its listeners."""
+        """Raise ProbeError unless every Service backend except `pod` answers a direct connection from `observer`.
+
+        Readiness does not prove this: a Ready probe pod may lack its listeners.
+        """
         addresses = sorted(address for address in self._service.backends(cluster, observer) if address != pod.address)
         if not addresses:
             return

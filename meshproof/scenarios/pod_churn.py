@@ -266,7 +266,10 @@ class PodChurn:
         return poll(all_converged, until=bool, within=budget + OVERRUN)
 
     def watch(self, invariants: Sequence[Invariant], *, duration: timedelta, cause: str | None = None) -> None:
-        """Sample invariants for `duration`. `cause` is reported as the likely cause if one is violated."""
+        """Evaluate conditions that must always hold, repeatedly for `duration`, and record the samples.
+
+        `cause` is reported as the likely cause if one of them is violated.
+        """
         checks = self._register_invariants(invariants, cause)
         poll(lambda: self._sample_all(checks), until=lambda _: False, within=duration)
 
@@ -287,7 +290,10 @@ class PodChurn:
     def _register_invariants(
         self, invariants: Sequence[Invariant], cause: str | None
     ) -> list[tuple[str, ProbePod, Condition]]:
-        """Record each invariant as a change with a zero budget; return (subject, observer, condition) tuples."""
+        """Record that each invariant must hold from now on; return (subject, observer, condition) for each observer.
+
+        An invariant is stored as an `ExpectedChange` that is allowed no time to converge.
+        """
         at = time.monotonic()
         for subject, observers, _ in invariants:
             names = tuple(map(_refer_to, observers))
@@ -307,7 +313,7 @@ class PodChurn:
         ]
 
     def _sample_all(self, checks: Sequence[tuple[str, ProbePod, Condition]]) -> list[tuple[ProbePod, Sample]]:
-        """Evaluate all conditions concurrently and record the samples."""
+        """Evaluate each (subject, observer, condition) concurrently; record and return (observer, sample) for each."""
 
         def take_sample(cluster: Cluster, item: tuple[str, ProbePod, Condition]) -> Sample:
             subject, observer, condition = item
@@ -356,7 +362,7 @@ class PodChurn:
         return not failure
 
     def _located(self, subject: str) -> str:
-        """Return the name of a changed object, with all regions attached as its location if it has no location."""
+        """Return `subject`, the name of a changed object. If it carries no location, attach all regions as one."""
         return subject if locate(subject).places else Subject(subject, *map(RegionRef, self._clusters.regions))
 
     def holds_anywhere(self, observers: Sequence[ProbePod], condition: Condition, *, if_unknown: bool = False) -> bool:
@@ -373,7 +379,7 @@ class PodChurn:
         return addressing
 
     def wait_for_block(self, cidr: IPv4Network, *, owned: bool, within: timedelta) -> bool:
-        """Wait until an IPAM block has a node affinity or, without `owned`, has none; return False on timeout."""
+        """Wait until the IPAM block `cidr` belongs to a node if `owned`, or else to none; return False on timeout."""
         return (
             poll(
                 lambda: any(block.cidr == cidr and block.node for block in self.addressing().blocks),
@@ -385,7 +391,7 @@ class PodChurn:
 
     @staticmethod
     def reachable(target: ProbePod) -> Condition:
-        """Return a condition: `target` identifies itself over TCP. Ping may be filtered."""
+        """Return a condition: `target` answers a TCP probe with its identity. Ping may be filtered, so is ignored."""
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
             outcomes = _probe(cluster, observer, target)
@@ -404,7 +410,10 @@ class PodChurn:
         return condition
 
     def has_routes(self, prefixes: Collection[IPv4Network]) -> Condition:
-        """Return a condition to test at a probe pod: its node's FIB or tunnel map has exactly each of `prefixes`."""
+        """Return a condition to test at a probe pod: its node's FIB or tunnel map has an entry for each of `prefixes`.
+
+        The prefix must match exactly, except where the VPC routes pod traffic: a covering route suffices there.
+        """
         forwarded = self._for_cni(routed_prefixes, tunnelled_prefixes)
         plan = self._clusters.fleet.plan
 
@@ -455,7 +464,10 @@ def format_timeline(lines: Sequence[TimelineEntry]) -> str:
 
 
 def _still_listens(pod: ProbePod, item: KubeObject) -> bool:
-    """Return whether a probe pod has its address and was neither restarted nor deleted, which ends its listeners."""
+    """Return whether a probe pod's listeners are still up, according to its current API object `item`.
+
+    A restart or deletion ends the listeners. The pod must also still have the same IP address.
+    """
     ended = item["metadata"].get("deletionTimestamp") or deploy.restart_count(item)
     return not ended and deploy.pod_state(item).address == pod.address
 
@@ -465,7 +477,10 @@ def _refer_to(pod: ProbePod) -> Subject:
 
 
 def _probe(cluster: Cluster, observer: ProbePod, target: ProbePod) -> dict[str, tuple[str, str]]:
-    """Return {"ping" | "TCP": (outcome, detail)}. Raises ProbeError if the observer's control probe fails."""
+    """Probe `target` from `observer` by ping and TCP, and return {"ping" | "TCP": (outcome, detail)}.
+
+    Raises ProbeError if the observer's control probe fails.
+    """
     address, port, identity = target.control
     batches = [
         BatchSpec(kind="icmp", targets=[(address, 0, identity)], timeout=PROBE_TIMEOUT_S, tries=2),

@@ -37,7 +37,10 @@ PLACEMENT = frozenset({"DB-FORM-003", "DB-FORM-014", "DB-SURV-012"})
 
 
 class QuorumLossError(MeshproofError):
-    """An outage would cost data its quorum, which the user has not accepted. No fault was injected."""
+    """The error for a refused outage: some data would lose its quorum, and the user has not accepted that.
+
+    No fault was injected.
+    """
 
 
 def survival_requirements(catalogue: Catalogue) -> frozenset[str]:
@@ -81,7 +84,10 @@ def require_healthy(
     within: timedelta,
     client_problem: Callable[[], str] = lambda: "",
 ) -> Established:
-    """Wait until Kubernetes, the database (given a login) and clients report no problem. Raises PreconditionError."""
+    """Wait until the database pods, the database (given a login) and `client_problem` show no problem.
+
+    Return a statement of what was verified. Raises PreconditionError if a problem remains after `within`.
+    """
 
     def problem() -> str:
         try:

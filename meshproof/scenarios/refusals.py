@@ -27,7 +27,8 @@ class Prerequisites:
 
     Attributes:
         related: requirements whose violation forbids the disruption, if the run has selected their checks.
-        required: requirements that are evaluated even if not selected, and for which a gap also forbids the disruption.
+        required: requirements that are evaluated even if not selected, and that also forbid the disruption if their
+            facts cannot be observed.
         evaluated: `related` requirements that are evaluated even if not selected. Not every tier can verify them.
     """
 
@@ -66,9 +67,9 @@ class Prerequisites:
         return cls(catalogue, required.union(survival_requirements(catalogue), evaluated), required, evaluated)
 
     def in_fleet(self, fleet: Fleet, exempt: Collection[str] = ()) -> Self:
-        """Return a copy of these prerequisites that neither requires nor evaluates the `exempt` requirement ids.
+        """Return a copy with the `exempt` requirement ids removed from `required` and `evaluated`.
 
-        In a lab without a database, the requirements for a database node to rejoin are not required either.
+        In a lab without a database, the requirements for a database node to rejoin are also removed from `required`.
         """
         idle = DATABASE_CAN_REJOIN if fleet.has_idle_database_pods else ()
         return replace(
@@ -92,7 +93,10 @@ class Prerequisites:
 
 
 def unmet_findings(requirement: Requirement, verdict: Verdict) -> list[Unmet]:
-    """Return a verdict's first finding of each decision (such as fails or advisory), except for waived findings."""
+    """Return the findings of a verdict that may forbid a disruption: the first of each status except "waived".
+
+    Examples of a status are "fails" and "advisory".
+    """
     if not verdict.decisions:
         decisions = decide_outcome(verdict.outcome, requirement)
         return [Unmet(requirement.id, decision.status, "", verdict.observed) for decision in decisions]

@@ -53,7 +53,10 @@ class _OwnRestarts:
     lagging: tuple[str, ...] = ()
 
     def with_successors(self, pods: Sequence[DatabasePod]) -> _OwnRestarts:
-        """Return a copy that lists the containers which replaced the stopped pods, given a healthy database's pods."""
+        """Return a copy in which the replacements of the `stopped` pods count as started by meshproof.
+
+        `pods` are the current pods of the database, which must be healthy.
+        """
         successors = [pod for pod in pods if self.all_pods or self._is_successor(pod, pods)]
         return _OwnRestarts((*self.containers, *map(_container, successors)), lagging=self.lagging)
 
@@ -90,7 +93,9 @@ class RestartHistory:
     def require_uptime(
         self, plan: Plan, pods: Sequence[DatabasePod], mode: OutageMode, regions: Sequence[str], at: float | None = None
     ) -> Established:
-        """Verify that only meshproof restarted surviving database pods shortly before `at` (Unix time) or now.
+        """Verify that each database pod that must survive the outage has run for `MIN_UPTIME`; return that as text.
+
+        Pods that meshproof itself restarted are exempt. The uptime is measured at `at` (Unix time), by default now.
 
         Raises:
             PreconditionError: a pod has run for less than `MIN_UPTIME`, or its start time is unknown.

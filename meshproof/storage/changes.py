@@ -53,7 +53,7 @@ class ChangeLog:
         self._extend("discarded", *results)
 
     def add_violation(self, violation: FinalViolation) -> None:
-        """Record a violation that later facts must not replace."""
+        """Record a violation that no cluster change explains, so that it stands even if the check is repeated."""
         self._extend("violations", violation)
 
     def final_violation(self, check: str) -> Verdict | None:

@@ -38,7 +38,7 @@ def facts_file(folder: Path, name: str) -> Path:
 
 
 def was_attempted(folder: Path, family: str) -> bool:
-    """Return whether `folder` has the facts of a family, or a record that its observer failed."""
+    """Return whether `folder` has the facts file of `family` ("routing"), or a record that gathering it failed."""
     return facts_file(folder, family).exists() or (folder / f"{family}.failed").exists()
 
 
@@ -84,7 +84,7 @@ def clear_outage_state(folder: Path, name: str) -> None:
 
 
 def read_outage_state(folder: Path) -> str:
-    """Return the state of the running outage, or ""."""
+    """Return the progress message of the running outage, as "outage NAME: STATE"; "" if none is running."""
     for marker in folder.glob(f"{OUTAGE_PREFIX}*{GATHERING}"):
         with suppress(FileNotFoundError):  # it has just ended
             return marker.read_text(encoding="utf-8")

@@ -27,7 +27,7 @@ def write_text(path: Path, text: str, *, verbatim: bool = False) -> None:
 
 
 def write_files(files: Mapping[Path, bytes]) -> None:
-    """Write files verbatim. None is replaced until all are written, so a full disk (OSError) changes nothing."""
+    """Write files verbatim, to temporary names first, so that a full disk (OSError) leaves all of them unchanged."""
     staged = {path: path.with_name(f".{path.name}.{secrets.token_hex(4)}") for path in files}
     try:
         for path, scratch in staged.items():

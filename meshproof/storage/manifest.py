@@ -38,7 +38,7 @@ class Provenance:
 
     @property
     def label(self) -> str:
-        """The text that marks every report of the replay."""
+        """The notice in a replay's reports: "REPLAY of run ...", or "UNVERIFIED REPLAY ..." without a manifest."""
         if self.manifest is None:
             return f"UNVERIFIED REPLAY of {self.folder} (no {MANIFEST}: run, time and checksums unknown)"
         return f"REPLAY of run {self.manifest.run} from {self.manifest.start:%Y-%m-%d %H:%M} UTC"

@@ -36,7 +36,10 @@ class LastOutage:
 
 
 def begin_outage(run: Run, name: str) -> None:
-    """Record that an outage is active, so that its intended effects do not stop the run's disruptions as harm."""
+    """Record that the outage `name` is active, so that its effects are not mistaken for unintended harm.
+
+    Such harm would stop the run's further disruptions.
+    """
     write_text(run.folder / _LAST_OUTAGE, to_json(LastOutage(name, active=True)))
 
 
@@ -53,7 +56,7 @@ def last_outage(run: Run) -> LastOutage:
 
 @dataclass(frozen=True)
 class Unmet:
-    """A finding, with its decision in `status`, that may forbid a disruption.
+    """A finding of a check that may forbid a disruption. `status` says how it counts, such as "fails" or "advisory".
 
     `subject` is the object that a waiver would name; "" if no waiver can cover the finding.
     """

@@ -86,7 +86,7 @@ def attempt_login(target: HandshakeTarget, timeout: float, deadline: float) -> H
 
 
 def record_login_error(error: Exception, result: Handshake) -> None:
-    """Record in `result` how the error ended the attempt."""
+    """Record in `result` how `error` ended a login attempt, such as by a TLS alert, a disconnect or a timeout."""
     import ssl
 
     if isinstance(error, ssl.SSLCertVerificationError):

@@ -53,7 +53,7 @@ class Daemon:
         return float("inf")
 
     def on_control(self, _mask: int) -> None:
-        """Accept a connection on the control socket. Its command has no timeout, because the node can be busy."""
+        """Accept a connection on the control socket, and await its command without a timeout: the node can be busy."""
         try:
             connection, _ = self.control.accept()
         except OSError:
@@ -157,7 +157,7 @@ def daemonize(keep_fd: int) -> None:
 
 
 def run_daemon(daemon_class: type[Daemon], operation: DaemonSpec, pipe_fd: int) -> None:
-    """Write the initial state or an error to the pipe, then serve. Never returns."""
+    """Create a daemon, write its initial state or its startup error to `pipe_fd`, and run it. Never returns."""
     status = 1
     try:
         try:

@@ -111,7 +111,7 @@ class Batch:
         raise NotImplementedError
 
     def result(self) -> BatchResult:
-        """Return the RTTs in microseconds and the dictionary-encoded columns."""
+        """Return the batch's results, a row per probe: RTTs in microseconds, and other fields dictionary-encoded."""
         columns: dict[str, list[Any]] = {**self.columns, "outcome": self.outcome}
         return {
             "kind": self.kind,

@@ -11,7 +11,7 @@ ENVIRONMENT_ERRORS = (OSError, MemoryError, ImportError)
 
 
 def describe_bug(error: Exception) -> AgentBug:
-    """Describe the exception that is being handled."""
+    """Return the type name, source location and traceback of `error`, the exception that is being handled."""
     import traceback  # slow to import and rarely needed
 
     frame = traceback.extract_tb(error.__traceback__)[-1]

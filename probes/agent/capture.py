@@ -88,9 +88,9 @@ class PacketCapture(Daemon):
                 self.destinations.add(socket.inet_ntoa(data[16:]))
 
     def state(self) -> CaptureState:
-        """Return the `packets`, the interface `toward` each address and the number of packets `lost` to overflow.
+        """Return the captured `packets`, the egress interface `toward` each address, and the count `lost` to overflow.
 
-        `destinations` are those of the outgoing packets that match `sample_filter`.
+        `destinations` has the destination addresses of the outgoing packets that match `sample_filter`.
         """
         for sock in self.samplers:
             self.read_samples(sock)

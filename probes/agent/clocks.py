@@ -46,8 +46,9 @@ def clock(operation: ClockRequest, deadline: float) -> ClockResult:
 def is_conclusive(rounds: list[list[float]], tolerance: float) -> bool:
     """Return whether the fastest timestamp exchange measures the clock offset from the runner precisely enough.
 
-    It does if its round trip, or the largest offset that it allows, is under `tolerance` seconds. If two nodes have the
-    same time and both meet this, their measurements show that they differ by less than twice the tolerance.
+    Each of `rounds` is [local time before, runner's time, local time after]. An exchange is precise enough if its round
+    trip, or the largest offset that it allows, is under `tolerance` seconds. If two nodes have the same time and both
+    meet this, their measurements show that they differ by less than twice the tolerance.
     """
     before, runner, after = min(rounds, key=lambda times: times[2] - times[0])
     return min(after - before, max(abs(runner - before), abs(after - runner))) < tolerance

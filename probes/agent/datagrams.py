@@ -205,11 +205,11 @@ class DatagramBatch(Batch):
         raise NotImplementedError
 
     def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
-        """Return (probe index, attempt, outcome, columns), or None for an unrelated datagram."""
+        """Parse a reply into (probe index, attempt, outcome, further result fields); None if it is for no probe."""
         raise NotImplementedError
 
     def match_quote(self, quoted: bytes, address: Any) -> int | None:
-        """Return the index of the probe that an ICMP error quotes."""
+        """Return the index of the probe whose datagram an ICMP error has `quoted`; None if no probe matches."""
         raise NotImplementedError
 
 

@@ -19,7 +19,8 @@ PROTOCOLS = ["postgresql", "http/1.1", "h2"]
 def dial(operation: DialRequest, _deadline: float) -> DialResult:
     """Time TLS handshakes with all `targets` concurrently; return {"targets": [[`attempt_dial` result, ...], ...]}.
 
-    The first attempt has a large ClientHello. If it fails, a small one follows as the control, and then both again.
+    The first attempt has a large ClientHello. If it fails, a small ClientHello follows to show whether size is the
+    cause, and then both sizes again.
     """
     results: list[list[DialOutcome]] = [[] for _ in operation["targets"]]
 

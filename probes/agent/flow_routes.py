@@ -80,7 +80,10 @@ def route_and_rules(sock: socket.socket, flow: FiveTuple) -> tuple[str, list[str
 
 
 def matching_rule(body: bytes, flow: FiveTuple, interface: str) -> str:
-    """Format a routing rule (struct fib_rule_hdr) as `ip rule` does; "" unless it matches `flow` with no fwmark."""
+    """Return a routing rule (struct fib_rule_hdr) as `ip rule` shows it if it applies to `flow`, otherwise "".
+
+    The flow's packets are taken to arrive on `interface`, and to have no fwmark.
+    """
     action, flags = struct.unpack_from("=7xBI", body)
     selectors, inverted = match_selectors(body, flow, interface), bool(flags & FIB_RULE_INVERT)
     if all(selectors.values()) == inverted or (action != FR_ACT_TO_TBL and action < 6):  # 2 to 5 decide nothing

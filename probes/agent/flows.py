@@ -164,7 +164,10 @@ def count_lost_segments(flows: list[Flow], timeout: float) -> dict[Flow, int]:
 
 
 def late_flows(group: list[Flow], in_time: Container[Flow]) -> list[Flow]:
-    """Return the flows to one target that get more time: those that have failed, unless all have."""
+    """Return the flows in `group` that missed the timeout and get more time; [] if all of them missed it.
+
+    `group` has the flows to one target.
+    """
     failed = [flow for flow in group if flow not in in_time]
     return failed if len(failed) < len(group) else []
 
@@ -188,7 +191,7 @@ def count_flows(group: list[Flow], neighbours: list[Flow], lost: dict[Flow, int]
 
 
 class IdleConnections(Daemon):
-    """A daemon that holds two connections to each sink in `targets` idle, without keepalives, until it checks them."""
+    """A daemon that tests whether idle TCP connections survive: two to each of `targets`, without keepalives."""
 
     def __init__(self, spec: HoldIdleRequest) -> None:
         super().__init__(spec)
@@ -198,13 +201,13 @@ class IdleConnections(Daemon):
         self.results: list[IdleResult] | None = None
 
     def handle_command(self, connection: socket.socket, command: bytes) -> None:
-        """Check the connections on the first "check"; a repeated request gets the same results."""
+        """Reply with the daemon's state. If the command is the first "check", test the idle connections before that."""
         if command == b"check" and self.results is None:
             self.results = self.check()
         super().handle_command(connection, command)
 
     def check(self) -> list[IdleResult]:
-        """Send a byte on each idle connection and on new ones as the control; return the result for each target."""
+        """Send a byte on each idle connection, and on new ones for comparison; return the result for each target."""
         states = [[tcp_state(flow.sock) for flow in group] for group in self.groups]
         awaited = [group if self.may_answer(before) else [] for group, before in zip(self.groups, states)]
         controls = [[Flow(flow.target, 1) for flow in group] for group in awaited]

@@ -39,7 +39,7 @@ class IcmpBatch(DatagramBatch):
         return header[:2] + struct.pack("!H", checksum(header + body)) + header[4:] + body
 
     def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
-        """Parse an echo reply that carries this batch's nonce."""
+        """Return (probe index, attempt, OPEN, {"ttl": TTL}) for an echo reply to this batch; otherwise None."""
         if self.raw and not self.ipv6:
             data = data[(data[0] & 15) * 4 :]
         if len(data) < 8 + TOKEN.size or data[0] != (ICMPV6_ECHO_REPLY if self.ipv6 else ICMP_ECHO_REPLY):

@@ -24,7 +24,7 @@ def payload(offset: int, size: int) -> memoryview:
 
 
 def count_changed(data: bytes, offset: int) -> int:
-    """Return how many bytes differ from the `payload` at this offset."""
+    """Return how many bytes of `data` differ from the transfer's test pattern, starting at `offset` in the pattern."""
     if PATTERN.startswith(data, offset % PERIOD):
         return 0
     difference = int.from_bytes(data, "big") ^ int.from_bytes(payload(offset, len(data)), "big")
@@ -49,7 +49,7 @@ def describe_handshake(sock: socket.socket, offered: int) -> bytes:
 
 
 def parse_numbers(line: bytes, names: tuple[str, ...]) -> dict[str, int]:
-    """Return the numbers of a line by name; none if it is incomplete or damaged."""
+    """Return a line's space-separated integers, keyed by `names` in order; {} if it is incomplete or damaged."""
     words = line.split()
     if len(words) != len(names) or not line.endswith(b"\n") or not all(word.isdigit() for word in words):
         return {}

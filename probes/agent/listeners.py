@@ -36,7 +36,7 @@ MARK_LENGTH = 48
 
 
 class Listeners(Daemon):
-    """TCP, UDP and sink listeners in one process."""
+    """A daemon with the listeners that answer probes: TCP, UDP and sink (a TCP receiver of bulk transfers)."""
 
     def __init__(self, spec: ListenRequest) -> None:
         super().__init__(spec)
@@ -81,7 +81,10 @@ class Listeners(Daemon):
         return b"%s %s %d\n" % (self.identity, peer[0].encode("ascii"), peer[1])
 
     def on_tcp(self, sock: socket.socket) -> None:
-        """Greet and close pending connections. Closing first keeps TIME_WAIT off the client."""
+        """Accept pending connections, send each the `greeting` line, and close it.
+
+        Closing first keeps TIME_WAIT off the client.
+        """
         for _ in range(64):
             try:
                 connection, peer = sock.accept()
@@ -95,7 +98,10 @@ class Listeners(Daemon):
             connection.close()
 
     def on_udp(self, sock: socket.socket) -> None:
-        """Reply with the greeting and a truncated echo, so that the return path's MTU does not affect a probe."""
+        """Answer pending datagrams with the `greeting` line and the start of their payload.
+
+        The echo is truncated so that the return path's MTU does not affect a probe.
+        """
         for _ in range(64):
             try:
                 data, peer = sock.recvfrom(BUFFER)
@@ -110,7 +116,7 @@ class Listeners(Daemon):
                 return
 
     def on_sink(self, sock: socket.socket) -> None:
-        """Accept and greet the client of a bulk transfer, with a second line about the handshake."""
+        """Accept a bulk transfer's connection, and send the `greeting` line and a line with its TCP options and MSS."""
         try:
             connection, peer = sock.accept()
             connection.send(self.greeting(peer) + describe_handshake(connection, self.offered))
@@ -156,7 +162,10 @@ class Listeners(Daemon):
         return sum(mark.startswith(prefix) for mark in self.seen["marked"]) >= count
 
     def handle_command(self, connection: socket.socket, command: bytes) -> None:
-        """Reply to a command with the state; for "marked PREFIX COUNT", only once `has_marks` is true for these."""
+        """Reply to a command with the daemon's state.
+
+        The reply to "marked PREFIX COUNT" waits until COUNT distinct datagram labels with PREFIX have arrived.
+        """
         if not command.startswith(b"marked "):
             super().handle_command(connection, command)
             return

@@ -98,7 +98,7 @@ class PmtuBatch(DatagramBatch):
             self.finish(index, REFUSED)
 
     def find_pending(self, address: Any) -> int | None:
-        """Attribute an ambiguous ICMP error to the largest pending probe for that address."""
+        """Return the index of the largest pending probe to (address, port), or None; for an ambiguous ICMP error."""
         pending = [
             index
             for index in self.sent

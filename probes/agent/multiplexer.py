@@ -21,7 +21,10 @@ CHUNK = 1 << 16
 
 
 class Multiplexer:
-    """Relays between the exec stream and the children. It never blocks on a write, so the runner can always send."""
+    """A relay between the runner's exec stream and the child processes that each serve one request.
+
+    It never blocks on a write, so the runner can always send.
+    """
 
     def __init__(self) -> None:
         self.received = bytearray()
@@ -90,7 +93,7 @@ class Multiplexer:
         os.close(fd)
 
     def fork(self, request: int) -> None:
-        """Start a child whose stdin and stdout are a socket."""
+        """Fork a child process that serves the request with this id. The child's stdin and stdout are a socket."""
         ours, theirs = (sock.detach() for sock in socket.socketpair())
         pid = os.fork()
         if pid == 0:

@@ -285,9 +285,9 @@ def route_get(operation: RouteGetRequest, _deadline: float) -> RouteGetResult:
 
 
 def select_route(sock: socket.socket, flow: FiveTuple) -> tuple[str, int | None]:
-    """Return a flow's route as "via GATEWAY dev DEVICE" with its table, or else why it is discarded and None.
+    """Look up a flow's route, and return ("via GATEWAY dev DEVICE", routing table ID).
 
-    A flow whose source is "" starts on this host.
+    If the packet is discarded, return (the reason, None). A flow whose source is "" starts on this host.
     """
     protocol, origin, source_port, address, port = flow
     selectors = struct.pack("=HHB3x", 5, 27, protocol)  # RTA_IP_PROTO

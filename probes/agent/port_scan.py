@@ -22,7 +22,7 @@ BURSTS_PER_CONTROL = 5
 
 
 class Burst:
-    """Connection attempts that started together: the socket and the port by file descriptor."""
+    """A port scan's connection attempts that started together. `attempts` has (socket, port) by file descriptor."""
 
     def __init__(self, attempts: dict[int, tuple[socket.socket, int]]) -> None:
         self.attempts = attempts
@@ -32,7 +32,7 @@ class Burst:
             self.poll.register(fd, select.POLLOUT)
 
     def take_answered(self) -> list[tuple[socket.socket, int]]:
-        """Remove and return the attempts that have a response."""
+        """Remove the connection attempts that have a response, and return the (socket, port) of each."""
         answered = [fd for fd, _mask in self.poll.poll(0)]
         for fd in answered:
             self.poll.unregister(fd)

@@ -44,7 +44,10 @@ def log_in(sock: Any, startup: dict[str, str], password: str, result: Handshake)
 def answer_auth_request(
     sock: Any, body: bytes, startup: dict[str, str], password: str, scram: list[str], result: Handshake
 ) -> bool:
-    """Answer an Authentication message and record it in `result`. Return False if its method is unsupported."""
+    """Answer an Authentication message and record it in `result`. Return False if its method is unsupported.
+
+    `startup` has the login parameters. `scram` starts empty, and keeps the SCRAM client nonce between calls.
+    """
     methods = result["auth_methods"]
     request = struct.unpack("!i", body[:4])[0]
     if request == PG_OK:

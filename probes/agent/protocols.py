@@ -21,7 +21,7 @@ class Exchange:
         raise NotImplementedError
 
     def parse_reply(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
-        """Return (outcome, columns), or None while the reply is incomplete."""
+        """Parse the bytes received so far into the probe's (outcome, further result fields); None if incomplete."""
         raise NotImplementedError
 
 

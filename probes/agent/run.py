@@ -76,7 +76,7 @@ OPERATIONS: dict[str, Callable[[Any, float], Any]] = {
 
 
 def control_probe(control: Target | None) -> str:
-    """Probe the pod's own listener as a positive control; return the failure, or ""."""
+    """Test that probing works by connecting to the pod's own listener, `control`; return an error message or ""."""
     if control is None:
         return ""
     batch = make_batch({"kind": "tcp", "targets": [control], "timeout": CONTROL_TIMEOUT})
@@ -88,7 +88,10 @@ def control_probe(control: Target | None) -> str:
 
 
 def run(request: AgentRequest) -> AgentResult:
-    """Run a request's operations between two control probes. Raises ValueError first for an unknown operation."""
+    """Run a request's operations and return their results, with a self-test (`control_probe`) before and after.
+
+    Raises ValueError, before anything runs, if an operation is unknown.
+    """
     for operation in request["operations"]:
         if operation["op"] not in OPERATIONS:
             raise ValueError("unknown operation %r: expected one of %s" % (operation["op"], ", ".join(OPERATIONS)))

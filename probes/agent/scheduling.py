@@ -8,7 +8,7 @@ SCHEDULING_TICK = 0.05  # seconds; a delay shorter than the wait that it falls i
 
 
 class SchedulingDelay:
-    """The `total` seconds in which the process neither ran nor chose to wait.
+    """A counter of the `total` seconds for which the process was kept from running, apart from its own waits.
 
     That covers the run queue and CPU throttling, and also what /proc/self/schedstat and cpu.stat omit: a frozen cgroup
     and a paused virtual machine.
@@ -19,7 +19,10 @@ class SchedulingDelay:
         self.idle = time.monotonic() - time.process_time()
 
     def update(self, waited: float) -> float:
-        """Add and return the delay since the last call, in which the process asked to wait for `waited` seconds."""
+        """Return the seconds for which the process was kept from running since the last call, and add them to `total`.
+
+        `waited` is how many seconds the process itself asked to wait in that time.
+        """
         before, self.idle = self.idle, time.monotonic() - time.process_time()
         delay = max(0.0, self.idle - before - waited)
         self.total += delay

@@ -14,9 +14,9 @@ PROTOCOLS = "/proc/net/protocols"
 
 
 def require_protocol(name: str) -> None:
-    """Raise OSError unless the kernel already has a protocol that can be a module: "SCTP" or "PACKET".
+    """Raise OSError unless the protocol `name` ("SCTP" or "PACKET") is built into the kernel or already loaded.
 
-    socket(2) would load the module, even for an unprivileged process, and nothing would unload it.
+    socket(2) would load its module, even for an unprivileged process, and nothing would unload it.
     """
     with open(PROTOCOLS, encoding="ascii") as rows:
         if not any(row.startswith(name + " ") for row in rows):
@@ -37,10 +37,10 @@ def enable_error_queue(sock: socket.socket, family: int) -> None:
 
 
 def hold_path(sock: socket.socket) -> bool:
-    """Keep a TCP socket's flow hash across retransmissions; return False before Linux 5.18, which cannot.
+    """Keep a TCP socket on one ECMP path by fixing its flow hash; return False if unsupported (before Linux 5.18).
 
     UDP tunnels derive the outer source port from this hash, and not from the inner ports. By default, every
-    retransmission timeout draws a new one, and so leaves a dead ECMP path.
+    retransmission timeout draws a new hash, which moves the connection off a dead ECMP path.
     """
     try:
         sock.setsockopt(socket.SOL_SOCKET, SO_TXREHASH, 0)

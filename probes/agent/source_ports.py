@@ -16,7 +16,7 @@ MAX_SUSPECTS = 3
 
 
 def ephemeral_ports() -> range:
-    """Return the ports that the kernel chooses from."""
+    """Return the range from which the kernel chooses source ports, or a default if that cannot be read."""
     try:
         with open(PORT_RANGE, encoding="ascii") as file:
             low, high = map(int, file.read().split())
@@ -38,7 +38,10 @@ def spread_ports(ports: range, count: int) -> list[int]:
 
 
 def failing_runs(worked: dict[int, bool]) -> list[list[int]]:
-    """Return the runs of failed source ports with no working port in between, the largest first."""
+    """Group the failed source ports into sequences with no working port in between, and return the longest first.
+
+    `worked` tells, by source port, whether its connection succeeded.
+    """
     runs = [list(run) for success, run in groupby(sorted(worked), worked.get) if not success]
     return sorted(runs, key=len, reverse=True)
 

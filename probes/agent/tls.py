@@ -31,7 +31,7 @@ def tls(operation: TlsRequest, deadline: float) -> HandshakesResult:
 
 
 def connect_target(target: HandshakeTarget, timeout: float) -> tuple[socket.socket | None, Handshake]:
-    """Return a connected socket, or None, and the TCP outcome."""
+    """Open a TCP connection to a target; return (socket or None on failure, result with the TCP `outcome`)."""
     timeout = min(timeout, CONNECT_TIMEOUT)
     try:
         return connect(target["address"], target["port"], timeout), {"outcome": OPEN}

@@ -43,7 +43,7 @@ class AnyReplyBatch(UdpBatch):
     """UDP probes of a server that is not an agent's listener: any reply counts as open."""
 
     def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
-        """Accept whatever a target sends, as the reply to the latest transmission."""
+        """Return (probe index, latest attempt, OPEN, {}) for any datagram from a pending probe's target; else None."""
         index = self.find_pending(self.sender)
         return None if index is None else (index, len(self.sent[index]) - 1, OPEN, {})
 

@@ -38,6 +38,9 @@ def member_cache(clusters: Clusters, unlisted: Collection[str] = ()) -> MemberCa
 
 
 def regions_without_client(clusters: Clusters, probe_set: ProbeSet) -> list[str]:
-    """Return the regions that are unreachable or have no probe pod for database clients; [] if no region has one."""
+    """Return the regions in which no database client can run, because they are unreachable or lack a probe pod.
+
+    If this is true of every region, return [].
+    """
     probed = {pod.region for pod in probe_set.clients() if pod.region in clusters.reachable_regions}
     return [region.name for region in clusters.fleet.plan.regions if probed and region.name not in probed]

@@ -100,9 +100,10 @@ def probe_large_rows(
 
 
 def _repeat(first: CrossRegionRead, connect: Callable[[str], SqlSession]) -> CrossRegionRead:
-    """Retry a failed write and read of a large row in new sessions, provided that a small control row succeeds.
+    """Repeat the failed write and read of a large row (`first`) in new sessions, and return the new result.
 
-    The sessions are new because a timeout closes a session.
+    A small row is tried first; if it fails too, the result is marked "not repeated". The sessions are new because a
+    timeout closes a session.
     """
     pair = (first.written_in, first.read_in)
     with ExitStack() as stack:

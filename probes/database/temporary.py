@@ -31,7 +31,7 @@ def creating(name: str) -> AbstractContextManager[None]:
 
 
 def dropped(name: str) -> None:
-    """Record that DROP DATABASE succeeded."""
+    """Record that the temporary database `name` was dropped, so that the run does not report it as left behind."""
     resources.record_deletion(resources.SqlDatabase(name))
 
 

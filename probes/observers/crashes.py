@@ -72,7 +72,7 @@ def _recent_crashes(history: Iterable[KubeObject], start: datetime) -> tuple[Cra
 
 
 def purpose_of(pod: KubeObject, plan: Plan, region: str) -> PodPurpose | None:
-    """Return whether a pod belongs to the database or to the CNI, so that its crash is a finding; None for others."""
+    """Return `DATABASE` or `CNI` for a pod of either, whose crash is a finding; None for any other pod."""
     metadata = pod["metadata"]
     if OWNED in (metadata.get("labels") or {}):
         return None

@@ -186,7 +186,10 @@ class FlowProber:
                     yield _Sources(flow, region, role, sample, running=len(running))
 
     def _sending_nodes(self, sources: _Sources) -> list[NodeKey]:
-        """Return the nodes that need a probe pod to send a flow: those of its source pods, or else "" for any node."""
+        """Return the (region, node) pairs that need a probe pod to send a flow from `sources`.
+
+        They are the nodes of the sampled source pods. Without such pods or workload probes, the node is "", for any.
+        """
         if sources.sample and Capability.WORKLOAD_PROBES in self._clusters.fleet.effective_capabilities:
             return [(sources.region, pod.node) for pod in sources.sample[:PODS_PER_ROLE]]
         return [(sources.region, "")]
@@ -214,7 +217,11 @@ class FlowProber:
         ]
 
     def _from_test_pod(self, sources: _Sources, sender: Participant, pod: ProbePod) -> list[FlowAttempt]:
-        """Return attempts in which the test `pod` stands in for each sampled source pod, or for a role without pods."""
+        """Return a flow attempt for each sampled source pod, sent from the test `pod` in its place.
+
+        If there are no source pods, return one attempt. If the role also requires a namespace other than the test
+        pod's, record a gap and return [] instead.
+        """
         flow, role = sources.flow, sources.role
         if originals := [self._add(original) for original in sources.sample]:
             return [FlowAttempt(flow.name, self._add(sender, pod), original) for original in originals]
@@ -228,7 +235,10 @@ class FlowProber:
     def _find_or_start_sender(
         self, role: PolicyRole | None, region: str, probes: ProbeSet, cleanup: ExitStack
     ) -> tuple[Participant, ProbePod]:
-        """Return a sender with `role` (None: without one): a probe pod or a new test pod. Raises ProbeError."""
+        """Return a pod in `region` that has the policy `role` (None: no role), as a `Participant` and as a `ProbePod`.
+
+        It is a probe pod if one fits, or else a new test pod, which `cleanup` deletes. Raises ProbeError.
+        """
         fleet = self._clusters.fleet
         name, nodes = role.name if role else "", test_pods.pick_nodes(probes, region)
         if not nodes:
@@ -252,7 +262,10 @@ class FlowProber:
         return replace(probe_participant(fleet, pod, probes), kind=kind, role=name, listening=running[0].listeners), pod
 
     def _find_targets(self, cluster: Cluster, sender: tuple[DeclaredFlow, FlowAttempt]) -> list[_Target] | str:
-        """Return the addresses of a flow's target for one pod, or why there is none. Raises ProbeError."""
+        """Return the addresses and ports to probe for a flow from one source, or a message that says why none exists.
+
+        Raises ProbeError.
+        """
         (flow, attempt), home = sender, cluster.region
         end, source = FlowEnd.parse(flow.target), self._endpoints[attempt.source]
         if end.role:
@@ -297,7 +310,10 @@ class FlowProber:
         return {region: self._running(region, role) for region in regions}
 
     def _targets_at(self, flow: DeclaredFlow, home: str, address: IPv4Address) -> list[_Target] | str:
-        """Return the targets of a flow to an IP address (Service, pod or outside host), or why there are none."""
+        """Return what to probe for a flow from the region `home` to `address`: a Service, a pod or an outside host.
+
+        If it is a Service without the flow's port, return a message that says so.
+        """
         for region in (self._plan.region(home), *self._plan.others(home)):
             if address in region.service_cidr and (region.name == home or self._plan.services_routed):
                 for service in self._list(region.name, "services"):
@@ -310,7 +326,11 @@ class FlowProber:
         return [_Target(Participant("", PeerKind.OUTSIDE, flow.target, address), flow.port)]
 
     def _service_targets(self, flow: DeclaredFlow, home: str, region: str, service: KubeObject) -> list[_Target] | str:
-        """Return a Service's ClusterIP, if `home` can reach it, and some backends as targets, or why there are none."""
+        """Return the targets for a flow to a Service: some backends, and its ClusterIP if reachable from `home`.
+
+        `home` is the source's region, and `region` is the Service's. If there is no target, return a message that says
+        why.
+        """
         spec, name = service["spec"], _name(service)
         if spec.get("externalName"):
             raise ProbeError(f"Service {name} is an alias: declare the flow to {spec['externalName']}")
@@ -378,7 +398,11 @@ class FlowProber:
     def _expand(
         self, flow: DeclaredFlow, sender: FlowAttempt, found: list[_Target] | str | ProbeError, probes: ProbeSet
     ) -> Iterator[FlowAttempt]:
-        """Plan the probes and controls from a flow's source to each target `found`, and yield an attempt per target."""
+        """Queue the probes and control probes from a flow's source to each target, and yield an attempt per target.
+
+        `found` is the list of targets. If it is a message that says why there are none, one attempt with that message
+        is yielded. If it is an error, only a gap is recorded.
+        """
         source, here = sender.source, self._node(sender.source)
         if isinstance(found, ProbeError):
             self._gap(flow, here[0], found)
@@ -509,7 +533,10 @@ class FlowProber:
         return lasting_pods(running, role, self._clusters) or running
 
     def _sources(self, region: str, role: PolicyRole) -> list[KubeObject]:
-        """Return the real pods that send a role's flows. Short-lived ones are omitted if a test pod can send."""
+        """Return a role's running pods in a region, as the sources of its flows.
+
+        If a test pod can send for the role instead, a repeated observation omits the pods that may soon disappear.
+        """
         running = self._running(region, role)
         has_test_pod = role.name == CLIENT or not role.namespaces
         return lasting_pods(running, role, self._clusters) if has_test_pod else running
@@ -531,7 +558,7 @@ class FlowProber:
         return self._endpoints.index(endpoint)
 
     def _send(self, source: int, target: int, kind: str, port: int, *, must_pass: bool = False) -> int:
-        """Plan a probe, and return the index of its trial."""
+        """Queue a probe between two participants, given by index, and return the index that its result will have."""
         return self._specs.setdefault(FlowSpec(source, target, kind, port, must_pass=must_pass), len(self._specs))
 
     def _node(self, index: int) -> NodeKey:

@@ -141,8 +141,9 @@ def _unready_components(node: Node, pods: Sequence[KubeObject]) -> tuple[str, ..
 
 
 def exclusion_reason(region: RegionPlan, node: KubeObject, probe_set: ProbeSet) -> str | None:
-    """Return why a node is left out on purpose: a label, a cordon, or "autoscaling" if it joins or leaves; or None.
+    """Return why a node is deliberately not tested, or None if there is no such reason.
 
+    The reason is an excluding label ("key=value"), `CORDONED`, or `AUTOSCALING` for a node that is joining or leaving.
     A new node does not count as joining if it is Ready and the probe set has a gap for the node or its whole region.
     """
     name = node["metadata"]["name"]

@@ -50,7 +50,10 @@ class Attempt:
 
 @dataclass
 class Follower:
-    """A node or DNS pod, polled until it knows a new Service. `ask(n)` makes attempt n, or raises ProbeError."""
+    """A node or DNS pod that is polled until a newly created Service works through it.
+
+    `ask(n)` sends request number n for that Service and returns its errors, or raises ProbeError.
+    """
 
     state: ServicePropagation
     ask: Callable[[int], Attempt]
@@ -59,7 +62,10 @@ class Follower:
     error: ProbeError | None = None
 
     def advance(self, created: float, budget: timedelta) -> bool:
-        """Ask for the new Service once, and return whether polling is over. `created` is from `time.monotonic`."""
+        """Send one request for the new Service, update `state`, and return whether to stop polling.
+
+        `created` is the Service's creation time, from `time.monotonic`, and `budget` is how long it may take to work.
+        """
         age = time.monotonic() - created  # read first: a slow runner must not make an early failure look late
         try:
             attempt = self.ask(self.attempts)
@@ -135,7 +141,10 @@ def follow_name(
 
 
 def follow(followers: Sequence[Follower], budget: timedelta) -> Propagation:
-    """Poll each node or DNS pod until it knows the new Service, exceeds the budget, or keeps failing its control."""
+    """Poll each node or DNS pod until the new Service works there, `budget` ends, or the control keeps failing.
+
+    Return the final state of each, and a gap instead for each whose probe raised an error.
+    """
     advance = partial(Follower.advance, created=time.monotonic(), budget=budget)
     pending = list(followers)
 
@@ -181,7 +190,7 @@ def _create_service(cluster: Cluster, run: str, owner: ProbePod, spec: KubeObjec
 
 
 def _connect(cluster: Cluster, pod: ProbePod, address: str, backends: Sequence[ProbePod], _number: int) -> Attempt:
-    """Connect to the ClusterIP and, as the control, directly to backends on other nodes."""
+    """Connect from `pod` to the ClusterIP `address` and, as the control, directly to `backends` on other nodes."""
     groups = ([(address, TCP_PORT, "")] * CONNECTIONS, [backend.control for backend in backends])
     batches = [BatchSpec(kind="connect", targets=targets, timeout=TIMEOUT_S) for targets in groups if targets]
     service, *direct = run_operation(cluster, pod, ops.probe(batches=batches))["batches"]

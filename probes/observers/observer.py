@@ -32,7 +32,7 @@ type Observer = Callable[[Clusters, ProbeSet], Any]
 
 
 class Phase(Enum):
-    """When a family is gathered. Families of one phase are gathered concurrently."""
+    """The stage of a run in which an observer gathers its facts. The observers of one phase run concurrently."""
 
     IMMEDIATE = auto()
     """Gathered from the start. For long observers that create no pods."""
@@ -161,7 +161,10 @@ def needs_of(fixtures: Iterable[str]) -> frozenset[Capability]:
 
 
 def predecessors(name: str) -> tuple[str, ...]:
-    """Return the families that must be finished before this one starts, if the run gathers them at all."""
+    """Return the names of the fact families that must be finished before the observer of the family `name` starts.
+
+    A family that the run does not gather need not be waited for.
+    """
     return _predecessors(families()[name])
 
 
@@ -184,7 +187,10 @@ def merge_facts[Facts: "DataclassInstance"](family: type[Facts], parts: Iterable
 def merge_regions[Facts: "DataclassInstance"](
     clusters: Clusters, family: type[Facts], read: Callable[[Cluster], Facts], what: str
 ) -> Facts:
-    """Read every cluster and merge the results. Each failure becomes a gap for `what`."""
+    """Call `read` for every cluster, and merge the results into one instance of the dataclass `family`.
+
+    Each ProbeError becomes a `Gap`, in which `what` names the missing facts.
+    """
     parts = (
         only_gap(family, Gap.of(region, what, result)) if isinstance(result, ProbeError) else result
         for region, result in clusters.each_region(read)
@@ -211,14 +217,17 @@ def merge_parts[Facts: "DataclassInstance"](
 
 
 def only_gap[Facts: "DataclassInstance"](family: type[Facts], gap: Gap) -> Facts:
-    """Return a family that has a gap, and an empty tuple in every other field."""
+    """Return an instance of the facts dataclass `family` with `gap` in `gaps`, and () in every other field."""
     return family(**{f.name: (gap,) if f.name == "gaps" else () for f in fields(family)})
 
 
 def node_results[P: ProbePod | AgentPod, R](
     results: Iterable[tuple[P, R | ProbeError]], gaps: list[Gap], what: str, parts: tuple[str, ...] = ()
 ) -> Iterator[tuple[P, R]]:
-    """Yield the results of `Clusters.each` that are no errors. Each error adds a gap for `what` on its pod's node."""
+    """Yield the successful (pod, result) pairs of `results`, and append a `Gap` to `gaps` for each ProbeError.
+
+    The gap is for the pod's node. `what` names the missing facts, and `parts` is its `Gap.parts`.
+    """
     for pod, result in results:
         if isinstance(result, ProbeError):
             gaps.append(Gap.of_node(pod.region, pod.node, what, result, parts))

@@ -55,7 +55,8 @@ def ask_other_regions(clusters: Clusters, probe_set: ProbeSet, region: str) -> U
 def judge_replies(region: str, by_source: Mapping[str, Replies]) -> UnreachableCluster:
     """Return which parts of `region` (nodes, DNS and so on) answered other regions, and which were provably silent.
 
-    Silence counts only against a control, which is a third region or, if there is none, the source region itself.
+    `by_source` has the probe results by the region that sent them. A missing answer counts as silence only if a control
+    region did answer: a third region or, if there is none, the source region itself.
     """
     answering: set[str] = set()
     silent: set[str] = set()

@@ -123,7 +123,10 @@ def _batch(path: ServicePath, timeout: float) -> BatchSpec:
 
 
 def _errors(path: ServicePath, result: BatchResult) -> list[tuple[str, str]]:
-    """Return (DNS query form such as "AAAA", error) for each request sent; "" for no form or no error."""
+    """Return (query form, error) for each conclusive request of a batch.
+
+    The form, such as "AAAA", is "" except for DNS over UDP. The error is "" for a success.
+    """
     forms = cycle(QUERY_FORMS if path.batch == "dns-udp" else [""])
     errors = []
     columns = column(result, "outcome"), column(result, "answer"), column(result, "syn_lost")

@@ -172,12 +172,17 @@ def _checked(pod: ProbePod, run: AgentRun) -> Response:
 
 
 def reply_with_time(output: bytes) -> bytes:
-    """Return the Unix time as a line if the agent's output requests it, otherwise b""."""
+    """Return the reply to the agent's stdout `output`: the current Unix time as a line if it asks for that, or b""."""
     return b"%.6f\n" % time.time() if CLOCK_MARK in output else b""
 
 
 def read_result(pod: str, completed: ExecResult) -> AgentResult:
-    """Parse the last result on stdout. Raises ExecFailed if it is missing or truncated, AgentCrashed after an error."""
+    """Parse the last result that the probe agent printed on stdout. `pod` names the pod in error messages.
+
+    Raises:
+        ExecFailed: the result is missing or truncated, or a signal killed the agent.
+        AgentCrashed: the agent exited with an error.
+    """
     stderr = completed.stderr[-800:].decode("utf-8", "replace").strip()
     if completed.exit_code:
         _raise_if_bug(completed.stdout)
@@ -204,7 +209,7 @@ def _raise_if_bug(stdout: bytes) -> None:
 
 
 def column(batch: BatchResult, name: ColumnName) -> list[Any]:
-    """Decode a column of a batch result into one value per probe."""
+    """Return one field of a batch result, such as "outcome", as a list with one value per probe."""
     encoded = batch["columns"][name]
     values, index = encoded["values"], encoded["index"]
     return values * batch["count"] if index is None else [values[position] for position in index]

@@ -164,9 +164,10 @@ class Clusters:
     def each[T, R](
         self, items: Iterable[T], region: Callable[[T], str], task: Callable[[Cluster, T], R], *, limit: int = 0
     ) -> list[tuple[T, R | ProbeError]]:
-        """Run a task for each item, at most `limit` (0: 8) at once per region; return (item, result) in input order.
+        """Run a task for each item concurrently, and return (item, result) for each, in input order.
 
-        A ProbeError is returned as the item's result. Other exceptions are bugs and propagate.
+        `region` returns the region in whose cluster an item's task runs. At most `limit` tasks (8 if it is 0) run at
+        once per region. A ProbeError is returned as the item's result. Other exceptions are bugs and propagate.
         """
 
         def attempt(item: T) -> R | ProbeError:
@@ -219,7 +220,10 @@ class Clusters:
     def observe_regions[R](
         self, task: Callable[[Cluster], R], gaps: list[Gap], what: str, parts: tuple[str, ...] = ()
     ) -> dict[str, R]:
-        """Run a task once per cluster, and return its results by region. Each failure adds a gap for `what`."""
+        """Run a task once per cluster, and return its successful results by region.
+
+        Each ProbeError is appended to `gaps` as a `Gap`: `what` names the missing facts, and `parts` is `Gap.parts`.
+        """
         results = self.each_region(task)
         gaps += (Gap.of(region, what, result, parts) for region, result in results if isinstance(result, ProbeError))
         return {region: result for region, result in results if not isinstance(result, ProbeError)}

@@ -40,7 +40,7 @@ def served_groups(cluster: Cluster) -> set[str]:
 
 
 def calico_group(cluster: Cluster) -> str:
-    """Return `projectcalico.org` if the cluster serves it, otherwise the CRD group."""
+    """Return the API group for Calico's resources: `projectcalico.org` if the cluster serves it, else the CRDs' own."""
     if cluster not in _known_groups:
         served = served_groups(cluster)
         if served.isdisjoint(CALICO_GROUPS):  # an API server that is starting lists them late
@@ -119,10 +119,10 @@ def cilium_namespace(cluster: Cluster) -> str:
 
 
 def namespace_of_agents(cluster: Cluster, pods: Iterable[KubeObject]) -> str:
-    """Return the namespace of the Cilium agents, which are those of `pods` with hostNetwork; the default if none.
+    """Return the namespace of the Cilium agents among `pods`, or Cilium's default namespace if there are none.
 
-    Any tenant can copy the agents' label, but not hostNetwork. Among several namespaces, `cni.namespace` is preferred,
-    and then the default.
+    Only hostNetwork pods count as agents: any tenant can copy the agents' label, but not hostNetwork. Among several
+    namespaces, `cni.namespace` is preferred, and then the default.
     """
     namespaces = {str(pod["metadata"]["namespace"]) for pod in pods if pod["spec"].get("hostNetwork")}
     planned = cluster.plan.cni_settings.namespace if isinstance(cluster, ObservedCluster) else None

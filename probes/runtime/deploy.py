@@ -163,7 +163,10 @@ def create_probe_pods(
 
 
 def create_pods(clusters: Clusters, probe_set: ProbeSet, ttl: timedelta) -> ProbeSet:
-    """Create those pods of a set that are not ready. One that is refused becomes a gap."""
+    """Create the set's probe pods that are not `ready` yet, to exit after `ttl`, and return the updated set.
+
+    A pod that cannot be created is replaced by a gap.
+    """
     batch = PodBatch(clusters, probe_set)
 
     def create_pod(cluster: Cluster, pod: ProbePod) -> None:
@@ -203,7 +206,7 @@ def start_pods(
     within: timedelta = POD_READY_TIMEOUT,
     on_started: StartHandler = lambda _pod: None,
 ) -> ProbeSet:
-    """Wait for the pods that are not ready to run, and start their listeners.
+    """Wait until the set's newly created probe pods run, start their listeners, and return the updated set.
 
     A node on which a pod does not start becomes `unprobed`. A failed request or a wrong setting becomes a gap.
     """
@@ -331,7 +334,7 @@ def namespaces(fleet: Fleet, region: str) -> tuple[str, ...]:
 
 
 def expired(resource: KubeObject) -> bool:
-    """Return whether an owned object has expired. A missing or invalid expiry counts as expired."""
+    """Return whether the expiry annotation of an object that a run created is in the past, missing or invalid."""
     text = (resource["metadata"].get("annotations") or {}).get(EXPIRES, "")
     try:
         expires = datetime.fromisoformat(text)
@@ -480,7 +483,10 @@ def _cordoned_node(cluster: Cluster, name: str) -> KubeObject | None:
 
 
 def pods_for(fleet: Fleet, region: str, node: str, run: str, per_node: int, *, may_enter: bool) -> Iterable[ProbePod]:
-    """Yield the probe pods of a node."""
+    """Yield the probe pods to create on a node: `per_node` ordinary ones, and a hostNetwork and a client pod if needed.
+
+    `may_enter` lets the hostNetwork pod enter the network namespaces of other pods.
+    """
     namespace = client_namespace(fleet, region)
     shared = namespace == fleet.probe_namespace
     for number in range(1, per_node + 1):
@@ -729,7 +735,7 @@ class PodState:
         return "ImagePullBackOff" in self.waiting and "ErrImagePull" in earlier.waiting
 
     def as_error(self) -> ProbeError:
-        """Return the error of a pod that has stayed in this state."""
+        """Return the error to report for a pod that did not get beyond this startup state."""
         return PodNotStarted(self.text, self.problem) if self.problem else self.error(self.text)
 
 
@@ -737,7 +743,7 @@ _DELETED = PodState("the pod was deleted by another client", final=True, error=P
 
 
 def pod_state(resource: KubeObject) -> PodState:
-    """Summarize a Pod's status."""
+    """Return a Pod's startup state: ready with its address, still starting, or failed for good, with a description."""
     if resource["metadata"].get("deletionTimestamp"):
         return _DELETED
     status = resource.get("status", {})

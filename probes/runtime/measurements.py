@@ -26,12 +26,12 @@ class Measurement:
 
     @classmethod
     def between(cls, source: ProbePod, target: ProbePod, what: Hashable) -> Self:
-        """Return the measurement of `what` between two probe pods. Replacing either pod gives a different one."""
+        """Return the cache key for measuring `what` between two probe pods. It changes if either pod is replaced."""
         return cls((what, source, target), source.node_key, target.node_key)
 
     @property
     def path(self) -> Location:
-        """The measurement's source and target, as in a finding."""
+        """The source and target nodes as a `Location`, the form in which findings name them."""
         return Location((Place(*self.source),), (Place(*self.target),) if self.target else ())
 
 
@@ -63,14 +63,14 @@ class Batch[Item: Hashable, Result]:
                 self.pending.append(item)
 
     def record(self, results: Iterable[tuple[Item, Result]]) -> None:
-        """Store the conclusive results of measured items. An item without one is measured in every repetition."""
+        """Store conclusive (item, result) pairs for reuse. An item without a result is measured in every repetition."""
         self._results.update(results)
         self._end = datetime.now(UTC)
 
     def standing(
         self, changes: Sequence[ClusterChange], dependency: Dependency
     ) -> Iterator[tuple[Measurement, Result]]:
-        """Yield the reusable results: those that passed, and those whose path no cluster change has affected."""
+        """Yield (cache key, result) for each reusable result: it passed, or none of the `changes` affects its path."""
         causes = Observation(self._start, self._end, dependency).affected_by(changes)
         for item, result in self._results.items():
             measurement = self._describe(item)

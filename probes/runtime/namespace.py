@@ -70,7 +70,7 @@ def _has_unavailable_api(cluster: Cluster) -> bool:
 
 
 def release_namespace(cluster: Cluster, name: str) -> None:
-    """Delete a namespace if a run created it and it has no pods but terminating ones. Raises ApiError.
+    """Delete a namespace if a run created it and all its pods are gone or terminating. Raises ApiError.
 
     While an aggregated API is unavailable, Kubernetes cannot finish the deletion, and the namespace would accept no
     pods. It is then left to a later run.

@@ -22,7 +22,7 @@ class OperationType[**Keys, Result_co]:
         self.result_type = result_type
 
     def __call__(self, *args: Keys.args, **keys: Keys.kwargs) -> Operation[Result_co]:
-        """Build an operation from the keys of its request."""
+        """Build an operation of this type to send to the agent. The arguments are the fields of its request."""
         return Operation({"op": self.name, **self.request_type(*args, **keys)})
 
     def result(self, response: messages.Response) -> Result_co:

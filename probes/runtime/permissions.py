@@ -222,7 +222,7 @@ def _disruption_roles(scope: RbacScope) -> Iterator[FeatureRole]:
 
 
 def has_partitions(fleet: Fleet, region: str) -> bool:
-    """Return whether a disruptive run may start partition pods in a region."""
+    """Return whether a disruptive run may start the pods that partition a region's network from other regions."""
     return bool(fleet.partition_image) and fleet.may_inject(region, OutageMode.ISOLATION, OutageMode.ONE_WAY)
 
 
@@ -328,7 +328,7 @@ def selector_rules(namespace: str) -> tuple[RbacRule, ...]:
 
 
 def probe_rules(namespace: str) -> tuple[RbacRule, ...]:
-    """Return the permissions to manage probe pods and exec into them. `BASE_RULES` has `list`."""
+    """Return the permissions to manage probe pods and exec into them, except `list pods`, which is in `BASE_RULES`."""
     pods = _allow("create delete get watch", "", "pods", namespace, "to start, watch and remove probe pods")
     purpose = "for the owner with which Kubernetes deletes the probe pods of a killed run"
     owners = _allow("create delete get", "batch", "jobs", namespace, purpose)

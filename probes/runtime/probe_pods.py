@@ -108,7 +108,7 @@ class ProbePod:
 
     @property
     def endpoint(self) -> ProbeEndpoint:
-        """The pod as a probe endpoint. Requires `ready`."""
+        """The pod's region, node, name and address, as recorded in the facts. The pod must be `ready`."""
         assert self.address is not None
         return ProbeEndpoint(
             self.region,
@@ -176,11 +176,11 @@ class ProbeSet:
         return next((pod for pod in self.pods if pod.may_enter and (pod.region, pod.node) == (region, node)), None)
 
     def problems(self, region: str) -> dict[str, Problem]:
-        """Return the problems of a region's unprobed nodes, by name."""
+        """Return, by node name, why each of a region's `unprobed` nodes can run no probe pod."""
         return {node.name: node.problem for node in self.unprobed if node.region == region}
 
     def obstacles(self) -> tuple[Gap, ...]:
-        """Return one gap with advice (`next_check`) for each node that has no probe pod in the pod network."""
+        """Return the gaps that say what to check (`next_check`) for nodes without a pod-network probe pod, one each."""
         probed = {pod.node_key for pod in self.on_pods()}
         first = {(gap.region, gap.node): gap for gap in reversed(self.gaps) if gap.next_check}
         return tuple(gap for node, gap in sorted(first.items()) if node not in probed)

@@ -237,7 +237,10 @@ def apply(cluster: Cluster, installation: str, objects: Sequence[KubeObject]) ->
 
 
 def revoke(cluster: Cluster, installation: str) -> list[str]:
-    """Delete the objects of `installation`, which invalidates its tokens, and return their names. Raises ApiError."""
+    """Delete the objects that `meshproof rbac` created for `installation`, which invalidates its tokens.
+
+    Return the deleted objects as "KIND NAME". Raises ApiError.
+    """
     deleted = apply(cluster, installation, []) + apply_network_policies(cluster, installation, [])
     labelled = cluster.items(_collection("Namespace"), labelSelector=f"{INSTALLATION}={installation}")
     if any(item["metadata"]["name"] == installation for item in labelled):

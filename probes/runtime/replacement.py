@@ -138,7 +138,8 @@ def _still_faulty(
 ) -> dict[str, UnprobedNode]:
     """Return, by name, the nodes on which a probe pod has failed to start and no new one is to be tried.
 
-    The pods that did not start are kept, because they show when a node has recovered.
+    With `redeploy`, these are only the nodes on which one of the `listed` pods is still not ready. The pods that did
+    not start are kept, because they show when a node has recovered.
     """
     stuck = {pod["spec"]["nodeName"] for pod in listed if not deploy.pod_state(pod).address}
     local = (node for node in probe_set.unprobed if node.region == region)

@@ -64,7 +64,10 @@ class SharedTable[T]:
         self._holders: Counter[str] = Counter()
 
     def known(self) -> str:
-        """Return the line that tells a pod which parts of the table it need not send; "" to request all rows."""
+        """Return a line with the digests of cached parts that a pod need not send, and the parts' boundaries.
+
+        Return "" to request all rows.
+        """
         with self._lock:
             common = self._holders.most_common(VARIANTS * len(self._boundaries))
             digests = " ".join(digest for digest, holders in common if holders > 1)
@@ -126,7 +129,8 @@ def _digest(bucket: str) -> str:
 def _boundaries(rows: Iterable[str], size: int) -> list[str]:
     """Return the row prefixes at which to split a table of `size` bytes into buckets, to minimize the bytes sent.
 
-    Each bucket's boundary and digest take about 50 bytes. The count is chosen so that these total two buckets' size.
+    Each bucket's boundary and digest take about 50 bytes. The number of buckets is chosen so that this overhead, summed
+    over all buckets, equals the size of two buckets.
     """
     ordered = sorted(set(rows))
     step = len(ordered) // (isqrt(size // 25) + 1) + 1

@@ -68,7 +68,7 @@ def _install_crds(cluster: AddonCluster) -> str:
 
 
 def _admission_apis(cluster: AddonCluster) -> Iterator[str]:
-    """Yield Helm's `--api-versions` for the cluster's admission APIs, which `helm template` does not ask for."""
+    """Yield an `--api-versions` argument for each admission API of the cluster, as `helm template` discovers none."""
     table = cluster.output("api-resources", "--api-group=admissionregistration.k8s.io", "--no-headers") or ""
     for row in table.splitlines():
         *_names, version, _namespaced, kind = row.split()
@@ -134,7 +134,7 @@ def _wait_for_routes_to(cluster: AddonCluster, other: RegionPlan) -> None:
 
 
 def _explain_missing_routes(learned: str | None) -> tuple[str, str]:
-    """Return what was observed and the remedy, given the output of BIRD's `show route`."""
+    """Return (observation, remedy) for missing routes. `learned` is BIRD's `show route` output; None if that failed."""
     if learned is None:
         return "BIRD could not be queried", "check the calico-node pods"
     if prefixes := re.findall(r"^[\d.]+/\d+", learned, re.MULTILINE):
@@ -146,7 +146,10 @@ def _explain_missing_routes(learned: str | None) -> tuple[str, str]:
 
 
 def helm_values(plan: Plan, region: RegionPlan, *, has_routing_mode: bool) -> Manifest:
-    """Return the values for the operator's chart. `has_routing_mode`: its Installation has `clusterRoutingMode`."""
+    """Return the Helm values of Calico's operator for a region.
+
+    `has_routing_mode` says whether the operator's Installation resource has the field `clusterRoutingMode`.
+    """
     tunneled = plan.encapsulation is Encapsulation.IPIP
     pool = {
         "cidr": str(region.pod_cidr),
@@ -190,7 +193,11 @@ def select_reflectors(region: RegionPlan, nodes: Sequence[ClusterNode]) -> list[
 
 
 def remote_networks(plan: Plan, region: RegionPlan) -> Iterator[Manifest]:
-    """Yield a disabled IPPool per remote CIDR, to avoid SNAT, and for IP-in-IP Felix's `externalNodesList`."""
+    """Yield the Calico objects that describe the other regions' networks.
+
+    These are a disabled IPPool per remote CIDR, to avoid SNAT, and, with IP-in-IP, a FelixConfiguration with the remote
+    node CIDRs in `externalNodesList`.
+    """
     others, tunneled = plan.others(region.name), plan.encapsulation is Encapsulation.IPIP
     for other in others:
         cidrs = {"pods": other.pod_cidr} | ({"services": other.service_cidr} if plan.services_routed else {})

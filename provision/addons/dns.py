@@ -45,7 +45,10 @@ def install(cluster: AddonCluster) -> None:
 
 
 def stub_zones(installation: Installation, region: RegionPlan) -> str:
-    """Render a server block per remote region, forwarding to its kube-dns ClusterIP if routed, else its NodePort."""
+    """Return a CoreDNS server block for each other region, which forwards that region's zone to its DNS servers.
+
+    The upstream is its kube-dns ClusterIP if Service CIDRs are routed, and otherwise its NodePort on some nodes.
+    """
     plan, blocks = installation.plan, []
     for other in plan.others(region.name):
         node_ports = [f"{node.address}:{NODE_PORT}" for node in installation.nodes[other.name][:MAX_UPSTREAMS]]
@@ -55,7 +58,7 @@ def stub_zones(installation: Installation, region: RegionPlan) -> str:
 
 
 def alias_zone(corefile: str, region: RegionPlan) -> str:
-    """Render a server block for `cluster_domain` if the cluster was created with another domain."""
+    """Return a CoreDNS server block for the region's `cluster_domain` if the cluster has another domain, or else ""."""
     parsed = parse_corefile([("coredns/Corefile", _without_stub_zones(corefile))])
     plugin, domain = trace_query(parsed, region.api_service_name).authority, region.cluster_domain
     if domain == CLUSTER_DOMAIN or (plugin and plugin.name == "kubernetes"):

@@ -45,7 +45,10 @@ def deployment(
 
 
 def grant(name: str, namespace: str, account: tuple[str, str], rule: Manifest) -> list[Manifest]:
-    """Build a one-rule role bound to the ServiceAccount (namespace, name); cluster-wide without a namespace."""
+    """Build a Role with one `rule`, and its RoleBinding to the ServiceAccount `account`, given as (namespace, name).
+
+    If `namespace` is empty, build a ClusterRole and a ClusterRoleBinding.
+    """
     kind = "Role" if namespace else "ClusterRole"
     return [
         manifest(f"{RBAC_GROUP}/v1", kind, name, namespace, rules=[rule]),

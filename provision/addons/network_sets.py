@@ -86,7 +86,10 @@ def with_namespaces(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Polic
 
 
 def role_label(role: PolicyRole) -> dict[str, str]:
-    """Return the label that a role's Calico network sets have in place of its namespaces and service account."""
+    """Return the label that marks a GlobalNetworkSet as holding the remote pods of a policy role.
+
+    Policies select the set by this label, in place of the role's namespaces and service account.
+    """
     return {"meshproof/remote-role": _as_name(role.name)}
 
 

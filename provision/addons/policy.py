@@ -106,7 +106,10 @@ def _cidr_rules(intent: PolicyPlan, region: RegionPlan, *, ingress: bool) -> lis
 
 
 def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
-    """Build the clusterwide policy. Every peer names its cluster, because the default changed in Cilium 1.19."""
+    """Build the CiliumClusterwideNetworkPolicy of a region's database pods.
+
+    Every peer selector names its cluster, because the default for selectors without one changed in Cilium 1.19.
+    """
 
     def to_ports(ports: Iterable[int]) -> list[Manifest]:
         return [{"ports": [{"port": str(port), "protocol": "TCP"} for port in ports]}]

@@ -75,7 +75,10 @@ def required_tools(environment: Environment) -> tuple[str, ...]:
 
 
 def check_addons(environment: Environment, *, files: bool = True) -> None:
-    """Raise `ProvisionError` if the design cannot be installed or, with `files`, a file is unusable."""
+    """Raise `ProvisionError` if a selected add-on does not support a setting of the environment file.
+
+    With `files`, also raise it if a chart, values or licence file is missing, or the licence is unusable.
+    """
     for addon, key, expected in _unsupported(environment):
         if addon in selected_addons(environment):
             raise ProvisionError(

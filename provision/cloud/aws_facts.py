@@ -364,7 +364,10 @@ def _instances(region: _AwsRegion) -> Iterator[Instance]:
 
 
 def _gaps(region: _AwsRegion) -> Iterator[Gap]:
-    """Yield a gap for each route or security group rule that uses a prefix list, whose CIDRs are not queried."""
+    """Yield a `Gap` (missing fact) for each route or security group rule that uses a prefix list.
+
+    The CIDRs of prefix lists are not queried.
+    """
     references = [
         ("route_tables", f"route table {table['RouteTableId']}", route["DestinationPrefixListId"])
         for table in region.resources("RouteTables")

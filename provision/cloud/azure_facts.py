@@ -267,7 +267,11 @@ def _has_gateway(region: _AzureRegion) -> bool:
 
 
 def _routes(vnet: Json, learned: Iterable[CloudRoute], user_routes: Iterable[Json]) -> Iterable[CloudRoute]:
-    """Compute the effective routes; a later route overrides an earlier one to the same destination."""
+    """Return the effective routes of a subnet of `vnet`, one per destination.
+
+    From lowest to highest precedence: Azure's defaults, the routes `learned` from a gateway, the VNet's address space,
+    connected peerings, and `user_routes`.
+    """
     routes = [CloudRoute(ANYWHERE, RouteTarget.INTERNET)]
     routes += [CloudRoute(cidr, RouteTarget.BLACKHOLE) for cidr in AZURE_DEFAULT_BLACKHOLES]
     routes += learned
@@ -308,7 +312,7 @@ def _peering_end(region: _AzureRegion, peering: Json) -> PeeringEnd:
 
 
 def _node(region: _AzureRegion, nic: Json, configuration: Json) -> _AzureNode:
-    """Build a node with both the subnet's and the NIC's NSG."""
+    """Return the VM of a NIC's IP configuration as an `_AzureNode`, with the NSGs of both its subnet and its NIC."""
     subnet = region.subnets[_id(configuration["subnet"])]
     groups = (_id(holder.get("networkSecurityGroup")) for holder in (subnet, nic))
     public = region.resources["public-ip"].get(_id(configuration.get("publicIPAddress")), {}).get("ipAddress")
@@ -424,7 +428,10 @@ def _rule_gaps(region: _AzureRegion) -> Iterator[Gap]:
 
 
 def _route_gaps(region: _AzureRegion) -> Iterator[Gap]:
-    """Yield a gap if a gateway may propagate a default route, unless the nodes' route tables override or disable it."""
+    """Yield a `Gap` (missing fact) if the nodes' default route is unknown, because a gateway may propagate one.
+
+    Yield nothing if each route table of the nodes has its own default route or disables route propagation.
+    """
     overridden = all(
         table.get("disableBgpRoutePropagation") or any(ANYWHERE in _prefixes(route) for route in table["routes"])
         for table in region.node_tables

@@ -63,7 +63,7 @@ _session_lock = threading.Lock()
 
 
 class AwsError(ProvisionError):
-    """A call failed with this EC2 error code, or with "NoResponse" or "Credentials" on the client's side."""
+    """A failed AWS call. `code` is the EC2 error code, or "NoResponse" or "Credentials" for a client-side error."""
 
     def __init__(self, operation: str, code: str, message: str) -> None:
         self.code = code
@@ -167,7 +167,7 @@ class Ec2:
         )(attempt)
 
     def describe(self, plural: str, filters: Mapping[str, str] | None = None, **parameters: Any) -> list[Json]:
-        """Call EC2's `describe_<plural>` and return the listed resources. Instances come without reservations."""
+        """Call EC2's `describe_<plural>` and return the listed resources. Instances are unwrapped from reservations."""
         if filters:
             parameters["Filters"] = [{"Name": name, "Values": [value]} for name, value in filters.items()]
         response = self.call(f"describe_{plural}", **parameters)

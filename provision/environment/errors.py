@@ -95,7 +95,7 @@ def format_value(value: Any) -> str:
 
 
 def one_of(word: str, known: Collection[str]) -> str:
-    """List the valid choices, led by the closest match to `word` if there is one."""
+    """Return the text "one of a, b" for the `known` choices, led by the closest match to `word` if there is one."""
     suggestion = closest_match(word, known)
     choice = f"one of {', '.join(known)}" if known else "no value: none are defined"
     return f"{suggestion}? ({choice})" if suggestion else choice

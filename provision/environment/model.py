@@ -87,9 +87,10 @@ class Environment(Plan, kw_only=True):
 
     @property
     def access_tier(self) -> Tier:
-        """The access tier: `tier` if set, otherwise a default that depends on the provider.
+        """The level of access to the clusters that a run may use: `tier` if set, otherwise the provider's default.
 
-        For provider attach it is probes, or node-access if a `probes` setting needs that. For the others it is secrets.
+        For provider attach, the default is "probes", or "node-access" if a `probes` setting needs that. For the other
+        providers it is "secrets".
         """
         if self.tier:
             return DECLARABLE[self.tier]
@@ -99,7 +100,10 @@ class Environment(Plan, kw_only=True):
 
     @property
     def outage_timer(self) -> bool:
-        """Whether a Job in the cluster also ends an outage: `outages.timer`, by default true only when attached."""
+        """Whether a timer Job in the cluster ends an outage even if the runner is lost.
+
+        The value is `outages.timer`, by default true only for provider attach.
+        """
         return isinstance(self.provider, AttachSettings) if self.outages.timer is None else self.outages.timer
 
     @property

@@ -147,7 +147,10 @@ def _quote(excerpt: str, text: str) -> str:
 
 
 def _child(node: yaml.Node, part: str | int) -> tuple[yaml.Node, yaml.Node] | None:
-    """Return (node with the line number, value node) for a key or index of a YAML node; None if it is absent."""
+    """Look up a key or index in a YAML node, and return (key node, value node); None if it is absent.
+
+    The key node gives the line number. For a list item, both are the item's node.
+    """
     if isinstance(node, yaml.SequenceNode) and isinstance(part, int) and part < len(node.value):
         return node.value[part], node.value[part]
     if isinstance(node, yaml.MappingNode):

@@ -38,7 +38,10 @@ def _in_scope(pod: Any, source: dict[str, Any]) -> bool:
 
 
 def sync(source: dict[str, Any], written: threading.Event) -> None:
-    """Keep one GlobalNetworkSet equal to the IPs of remote pods, forever. Set `written` after each update."""
+    """Keep one GlobalNetworkSet equal to the IPs of remote pods, forever. Set `written` after each update.
+
+    `source` has the set's name, the remote API servers and their credentials, and the pods' selector and CIDR.
+    """
     pods = f"/api/v1/pods?labelSelector={quote(source['selector'])}"
     for server in itertools.cycle(source["servers"]):
         remote = {"server": server, "credentials": source["credentials"]}

@@ -109,7 +109,7 @@ def require_quota(name: str, *, needed: int, used: int, limit: int) -> None:
 
 
 def require_public_administrator(plan: Plan) -> None:
-    """Raise `ProvisionError` if no connection from the internet can come from `underlay.administrators`."""
+    """Raise `ProvisionError` unless `underlay.administrators` has a public address from which to reach the nodes."""
     if not any(source.is_global for source in plan.underlay.administrators):
         raise ProvisionError(
             "underlay.administrators has no public address, so the nodes would be unreachable; nothing was created",

@@ -96,7 +96,10 @@ class OutageError(ProvisionError):
 
 @contextmanager
 def establishing(where: str) -> Iterator[None]:
-    """Raise OutageError if the block finds a precondition of an outage false, or cannot evaluate it."""
+    """Convert a `PreconditionError` in the block to an OutageError. `where` is the location for its message.
+
+    The block checks an outage's preconditions, and fails if one is false or cannot be evaluated.
+    """
     try:
         with reading("an object that the outage concerns"):
             yield

@@ -101,7 +101,7 @@ class DenyEntries:
         return f"{self.region}: network ACL restored"
 
     def _tags(self) -> dict[str, list[Json]]:
-        """Return a tag with the CIDR of each rule number, by network ACL."""
+        """Return, by network ACL id, the rollback tags that record each deny entry's rule number and CIDR."""
         tags: dict[str, list[Json]] = {}
         for entry in self.entries:
             if entry["Egress"]:

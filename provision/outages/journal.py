@@ -57,7 +57,7 @@ class Rollback(Protocol):
 
 
 def apply_rollback(action: Rollback) -> str:
-    """Apply a rollback, and log that. Raises `OutageError`."""
+    """Apply and log a rollback, and return its one-line description of the result. Raises `OutageError`."""
     with timed(f"roll back {action.kind} in {action.region}", change=True):
         return action.apply()
 
@@ -241,7 +241,7 @@ def run_journal(fleet: Fleet, run: str) -> Journal:
 
 
 def run_journals(fleet: Fleet) -> list[Journal]:
-    """Return the journals of all runs in that environment that have not removed their probe pods."""
+    """Return the journals of all runs in the fleet's environment that have not removed their probe pods."""
     return _journals_in(journal_of(fleet).path.with_suffix(RUNS_SUFFIX))
 
 

@@ -245,9 +245,10 @@ def routing_pods(fleet: Fleet, region: str) -> TargetPods:
 
 
 def _cni_namespace(fleet: Fleet, region: str, *, candidates: set[str]) -> str:
-    """Return the CNI's namespace among `candidates`, which have pods with its label. Raises OutageError if unsure.
+    """Return the namespace in which the CNI runs. Raises OutageError if it cannot be identified.
 
-    The label alone proves nothing, because any team can copy it.
+    `candidates` are the namespaces that have pods with the CNI's label. The label alone proves nothing, because any
+    team can copy it.
     """
     planned = fleet.plan.cni_settings.namespace
     matching = candidates & {planned} if planned else (candidates.intersection(SYSTEM_NAMESPACES) or candidates)

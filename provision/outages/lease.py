@@ -106,7 +106,10 @@ class DisruptionLease:
         self._edit_records(rollbacks, add=False)
 
     def pending(self, handle: ClusterHandle) -> list[Rollback | OutageError]:
-        """Return the rollbacks recorded in a cluster's Lease; none if it has another holder. Raises OutageError."""
+        """Return the rollbacks in a cluster's Lease, with an error in place of each invalid one.
+
+        Return [] unless this run holds the Lease. Raises OutageError.
+        """
         lease = read_lease(handle, RENEW_INTERVAL)
         return rollbacks_in(lease, handle) if _holder_of(lease) == self._holder else []
 
@@ -180,7 +183,10 @@ class DisruptionLease:
         _when_available(partial(self._write, api, edit), within)
 
     def _write(self, api: Cluster, edit: Callable[[list[KubeObject]], list[KubeObject]] = list) -> KubeObject:
-        """Renew the Lease and apply `edit` to its list of rollbacks. A concurrent change makes the update fail."""
+        """Renew the Lease, apply `edit` to its list of rollbacks, and return the updated Lease.
+
+        A concurrent change makes the update fail.
+        """
         lease = _read(api)
         if _holder_of(lease) != self._holder:
             raise OutageError(
@@ -226,7 +232,10 @@ def deletion_command(handle: ClusterHandle) -> str:
 
 
 def wait_for_expiry(handle: ClusterHandle, within: timedelta = timedelta(0)) -> KubeObject:
-    """Wait until a cluster's outage Lease has expired and return it, or {}. Raises LeaseHeldError on a renewal."""
+    """Wait until a cluster's outage Lease has expired, and return the Lease, or {} if there is none.
+
+    `within` is how long to wait for the API server. Raises LeaseHeldError if the Lease is renewed meanwhile.
+    """
     first = read_lease(handle, within)
     if not _holder_of(first):
         return first

@@ -59,7 +59,10 @@ class NftPartition:
 
 
 def plan_partition(fleet: Fleet, request: OutageRequest) -> OutageSteps:
-    """Plan an isolation or one-way outage. No rule is loaded unless every node has a working pod."""
+    """Return the steps of an isolation or one-way outage that drops packets with nftables rules on the nodes.
+
+    No rule is loaded unless every node has a working pod to run nft.
+    """
     name = jobs.unique_name("partition")
     partitions = tuple(
         NftPartition(handle.region, handle.kubeconfig, handle.context, fleet.outage_namespace, name)
@@ -113,9 +116,10 @@ def ruleset(plan: Plan, request: OutageRequest, table: str) -> str:
 
 
 def _deploy(fleet: Fleet, partition: NftPartition, lifetime: int) -> list[KubeObject]:
-    """Start a partition pod on every node, and return the pods.
+    """Start a pod that can run nft on every node of the partition's region, and return the pods.
 
-    A DaemonSet has no TTL, so a Job without pods owns it and expires in its place.
+    They are deleted after `lifetime` seconds. Their DaemonSet has no TTL, so a Job without pods owns it and expires in
+    its place.
     """
     name, namespace, template = partition.name, partition.namespace, partition_template(fleet, partition.name)
     unused = template | {"spec": template["spec"] | {"restartPolicy": "Never"}}

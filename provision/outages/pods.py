@@ -121,7 +121,10 @@ def find_database_pods(handle: ClusterHandle, database: DatabasePlan, limit: int
 
 
 def require_recreation(targets: Iterable[TargetPods], *, scale_down: bool = False) -> list[Established]:
-    """Verify that database pods would be recreated unchanged and with their data. Raises OutageError."""
+    """Raise OutageError unless the database pods would be recreated unchanged and with their data.
+
+    Return the confirmed preconditions.
+    """
     established = []
     for target in targets:
         with connected(target.handle, OutageError) as api, establishing(f"{target.handle.region}: {target.namespace}"):
@@ -130,7 +133,10 @@ def require_recreation(targets: Iterable[TargetPods], *, scale_down: bool = Fals
 
 
 def require_secrets(fleet: Fleet, targets: Iterable[TargetPods]) -> list[Established]:
-    """Verify that database pods could start with the Secrets as they are now. Raises OutageError."""
+    """Raise OutageError unless the database pods could start with the Secrets as they are now.
+
+    Return the confirmed preconditions.
+    """
     established: list[Established] = []
     ca_file = fleet.database.ca_file if fleet.database else None
     for target in targets:
@@ -154,7 +160,7 @@ def require_rest(fleet: Fleet, *, lost: Collection[str] = ()) -> list[Establishe
 
 
 def require_stateless_recreation(handle: ClusterHandle, pods: Iterable[KubeObject]) -> list[Established]:
-    """Verify that these pods without data would be recreated unchanged. Raises OutageError."""
+    """Raise OutageError unless the stateless pods would be recreated unchanged; return the confirmed preconditions."""
     with connected(handle, OutageError) as api, establishing(handle.region):
         return recreation.require_stateless_recreation(api, pods)
 
@@ -315,7 +321,7 @@ def _confirm_death(shell: ExecStream, deadline: float, handle: ClusterHandle, po
 
 
 def _has_died(handle: ClusterHandle, pod: KubeObject, container: str) -> bool:
-    """Poll until the kubelet reports that the container has terminated or restarted since `pod` was read."""
+    """Return whether the container has terminated or restarted since `pod` was read, polling up to `EXEC_TIMEOUT`."""
 
     def status(of: KubeObject) -> KubeObject:
         return next(

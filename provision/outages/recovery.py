@@ -248,7 +248,10 @@ class Recovery:
 
 
 def _is_old(rollback: RestoreReplicas) -> bool:
-    """Return whether a record is older than `MAX_RECORD_AGE`, or is not known to be still in the Lease."""
+    """Return whether a rollback may be out of date.
+
+    It may be if it is older than `MAX_RECORD_AGE`, if its cluster's Lease lacks it, or if the Lease cannot be read.
+    """
     if time.time() - rollback.planned_at > MAX_RECORD_AGE.total_seconds():
         return True
     with ignore_errors("looking for a record in the Lease", OutageError):

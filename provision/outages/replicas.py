@@ -122,7 +122,7 @@ class RestoreReplicas:
         return RollbackRemark(f"{line}; it was edited during the outage, and its pods start from its current template")
 
     def _read(self, api: Cluster) -> KubeObject:
-        """Return the workload. Raises OutageError if it is gone, or another one of its name is at zero."""
+        """Return the workload. Raises OutageError if it is gone, or was replaced by one that has zero replicas."""
         change = "it has been deleted"
         with suppress_status(HTTPStatus.NOT_FOUND):
             current = api.get(self.path)
@@ -160,7 +160,10 @@ class RestoreReplicas:
 
 
 def require_named_by_file(fleet: Fleet, workload: RestoreReplicas) -> None:
-    """Raise OutageError unless a rollback's workload and replica count fit the environment file."""
+    """Raise OutageError unless the environment file allows scaling this workload to the rollback's replica count.
+
+    It allows the database with at most its planned replicas, its operator, DNS and the mesh control plane.
+    """
     plan, region = fleet.plan, workload.region
     database = database_of(plan)
     if workload.resource == STATEFUL_SETS:
@@ -287,7 +290,10 @@ def verify_scaling(fleet: Fleet, workloads: Iterable[RestoreReplicas]) -> None:
 def require_undisturbed(
     fleet: Fleet, workload: RestoreReplicas, *, scaled_down: bool = False, operator_paused: bool = False
 ) -> Established:
-    """Verify that nobody has changed a workload since the planning, and that nothing will scale it back.
+    """Verify that nobody has changed a workload since the outage was planned, and that nothing will scale it back.
+
+    With `scaled_down`, the outage's own scaling to zero is not a change. Return the confirmed precondition, which says
+    who manages the workload.
 
     Raises:
         OutageError: the workload was changed or may be scaled back, or this cannot be determined.

@@ -256,7 +256,10 @@ def _optional_str(path: Path | str | None) -> str | None:
 
 
 def external_vantage_points(environment: Environment) -> Iterator[VantagePoint]:
-    """Yield the runner as the administrator's vantage point, and the unauthorized `outside` host if set."""
+    """Yield the hosts that probe from outside the clusters: this machine, then the `outside` host if one is set.
+
+    This machine stands for an administrator, and `outside` for an unauthorized host on the internet.
+    """
     yield VantagePoint(VantageKind.ADMIN, "this machine", ())
     if environment.outside:
         yield VantagePoint(

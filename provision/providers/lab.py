@@ -108,7 +108,9 @@ class LabProvider:
     def persist(
         self, environment: Environment, *, progress: Progress, needs: frozenset[Capability] = frozenset()
     ) -> Environment:
-        """Start a lab named after the environment, unless the environment already refers to a named lab.
+        """Start a lab that outlives this process, named after the environment, and return that lab's environment.
+
+        An environment that already refers to a named lab is returned unchanged.
 
         Raises:
             ProvisionError: the name is in use, or the lab failed to start.
@@ -234,7 +236,7 @@ def request_timeout(topology: LabTopology, environment: Environment) -> timedelt
 
 
 def scaling_note(topology: LabTopology, budgets: Budgets) -> tuple[tuple[str, str], ...]:
-    """Return an entry for `Fleet.stand_ins` that names the budgets scaled for a slow host; () if none is."""
+    """Return one (title, text) pair for `Fleet.stand_ins` naming the budgets scaled for a slow host; () if none is."""
     names = _scaled_keys(topology, budgets)
     text = f"scaled for a host that is {topology.slowdown:g} times slower: {', '.join(names)}"
     return ((SCALED_BUDGETS, text),) if names else ()

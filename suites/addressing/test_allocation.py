@@ -519,7 +519,10 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
 
 
 def _obstacles(inventory: Inventory) -> Iterator[Finding]:
-    """Yield gaps for the nodes on which no probe pod could run, one gap per region and suggested next check."""
+    """Yield findings for the nodes that are unverified because no probe pod could run on them.
+
+    Nodes of one region with the same troubleshooting advice share a finding.
+    """
     alike = grouped(((gap.region, gap.next_check), gap) for gap in inventory.obstacles)
     for (region, next_check), gaps in alike.items():
         yield Finding(
@@ -562,7 +565,7 @@ def _check_nodes(region: RegionPlan, inventory: Inventory) -> Findings:
 
 
 def _registered_nodes(region: RegionPlan, inventory: Inventory) -> list[Node]:
-    """Return the region's verified nodes, then the excluded ones that the plan counts."""
+    """Return the nodes that count toward a region's planned size: those under test, then the planned excluded ones."""
     planned = [exclusion.node for exclusion in inventory.excluded_nodes if exclusion.planned]
     return [node for node in (*inventory.nodes, *planned) if node.region == region.name]
 
@@ -593,7 +596,10 @@ def _shortage(region: RegionPlan, registered: list[Node], unprobed: int) -> str:
 
 
 def _unprobed(subject: str, problem: Problem, consequence: str) -> Finding:
-    """Return the finding for a node without a probe pod. It is an advisory unless it has a `consequence`."""
+    """Return the finding for a node on which `problem` kept a probe pod from running.
+
+    `consequence` is a text that says why this matters. If it is "", the finding is only an advisory.
+    """
     affects_other_pods = problem.state in (State.NODE_NOT_READY, State.KUBELET_SILENT, State.NO_SANDBOX, State.STARTING)
     return Finding(
         subject,

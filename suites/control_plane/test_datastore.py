@@ -218,7 +218,7 @@ def test_certificates_verify(plan: Plan, federation: Federation) -> Verdict:
 
 
 def _check_verified(source: str, target: str, certificate: DatastoreCertificate | None) -> Findings:
-    """Check the certificate that the datastore of one region presents to another."""
+    """Check that region `source` trusts the server certificate of `target`'s datastore, and that the host matches."""
     subject = PathRef(RegionRef(source), "datastore of " + RegionRef(target))
     if certificate is None or certificate.verified is None:
         problem = certificate.problem if certificate else ""

@@ -115,7 +115,8 @@ def test_components_are_healthy(plan: Plan, components: Components, inventory: I
 def _missing_components(installed: Sequence[Component], observed: set[str], incomplete: set[str]) -> Iterator[Finding]:
     """Report each cluster that lacks a CNI component which most of the `observed` clusters have.
 
-    The component counts as down if it is the agent, or part of Calico's data path while Calico is degraded.
+    The regions in `incomplete` are not reported. The component also counts as down if it is the CNI's agent, or part
+    of Calico's data path while Calico is degraded.
     """
     degraded = {
         component.region
@@ -149,9 +150,9 @@ def _unknown_health(installed: Sequence[Component]) -> Iterator[Finding]:
 
 
 def _discount_absent_nodes(components: Sequence[Component], inventory: Inventory) -> list[Component]:
-    """Return the components, adjusted so that replicas that are missing only on absent nodes are no fault.
+    """Return the components, marking as complete each one that lacks replicas only on nodes that are down.
 
-    Calico's operator keeps waiting for such a replica, so its Progressing status is no fault either.
+    Calico's operator keeps waiting for such a replica, so its Progressing status is marked as healthy too.
     """
     complete = {component for component in components if _lacks_only_absent_nodes(component, inventory)}
     waiting = {(component.region, "tigerastatus/calico") for component in complete}
@@ -550,7 +551,10 @@ def _undeclared_or_down_sessions(
 
 
 def _may_be_declared(configuration: MeshConfiguration, node: Node, peer: Node | None, address: IPv4Address) -> bool:
-    """Return whether a BGPPeer or the node-to-node mesh declares a BGP session; True if the configuration has gaps."""
+    """Return whether a BGPPeer or the node-to-node mesh declares `node`'s BGP session with the peer at `address`.
+
+    `peer` is the node with that address, if any. Return True if the configuration was not read completely.
+    """
     if configuration.gaps:
         return True
     if peer is None:

@@ -136,10 +136,10 @@ def _unconfigured_clusters(plan: Plan, region: RegionPlan, names: set[str]) -> I
 def _unplanned_clusters(
     region: RegionPlan, expected: set[str], settings: Mapping[str, Mapping[str, RemoteClusterConfig]]
 ) -> Iterator[Finding]:
-    """Yield a finding for each remote cluster that `region` has configured, but that the plan does not have.
+    """Yield a finding for each remote cluster that `region` has configured, but whose name is not in `expected`.
 
-    The finding is marked `Unplanned` (the plan may lack a new region) only if every cluster with remote clusters has
-    that name too.
+    If all clusters that have remote clusters configure that name, the plan may lack a new region, so the finding is
+    marked `Unplanned`.
     """
     for name in sorted(settings[region.name].keys() - expected - {mesh_name(region)}):
         is_in_all = all(name in present for present in settings.values() if present)
@@ -267,7 +267,8 @@ def _unprobed_datastores(
 def _observed_regions(federation: Federation) -> set[str]:
     """Return the regions whose list of remote clusters is known, even if it is empty.
 
-    A region with datastore contents, no connections and no relevant gap has no remote clusters.
+    The list is known to be empty if the region's datastore was read, it reports no connections, and reading its
+    connections, settings and nodes caused no error.
     """
     reported = {row.region for family in (federation.remotes, federation.settings) for row in family}
     reported |= {region for region, _ in reporting_nodes(federation.nodes)}
@@ -333,7 +334,11 @@ def _wrong_service_scopes(plan: Plan, services: Iterable[GlobalService]) -> Iter
 
 
 def _wrong_backends(plan: Plan, services: Sequence[GlobalService]) -> Iterator[Finding]:
-    """Report a global Service whose backends, in any cluster's view, are in one cluster, incomplete or unplanned."""
+    """Report each cluster that sees wrong backends for a global Service. `services` has each cluster's view of it.
+
+    The backends are wrong if they span fewer than two clusters, omit a cluster that shares the Service, or include a
+    cluster that is not in the plan.
+    """
     by_region = {view.region: view for view in services}
     views = [by_region[region] for region in sorted(by_region)]
     yield from _single_cluster_backends(views)

@@ -145,7 +145,10 @@ def _check_forward_is_planned(plan: Plan, dns: Dns, client: str, rule: ZoneForwa
 
 
 def _owner_and_namespace(plan: Plan, dns: Dns, client: str, zone: str) -> tuple[str | None, str]:
-    """Return the region that a forwarded zone belongs to, if any, and the namespace that the zone stands for."""
+    """Return (owning region or None, Kubernetes namespace or "") of a DNS zone that the region `client` forwards.
+
+    The namespace is the one in the zone's name or, if there is none, that of the owner's database.
+    """
     name = zone_namespace(plan, zone)
     # A region that has a cluster domain to itself may share all of it.
     owner = domain_owner(plan, zone) or _namespace_owners(plan, dns, client, zone).get(name)
@@ -210,7 +213,10 @@ def _resolves(dns: Dns, region: str, owner: str) -> bool:
 
 
 def _resolved_without_forwards(plan: Plan, dns: Dns) -> list[Finding]:
-    """Return a gap if all remote zones resolve, although no Corefile forwards one and no ClusterSet is planned."""
+    """Return an inconclusive finding if all remote DNS zones resolve for an unknown reason; otherwise [].
+
+    The reason is unknown if no Corefile forwards a remote zone, and no ClusterSet is planned.
+    """
     resolved = all(_resolves(dns, client.name, owner.name) for client, owner in plan.ordered_pairs())
     if not resolved:
         return []
@@ -426,10 +432,11 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
 
 
 def _check_upstream_samples(plan: Plan, dns: Dns) -> Findings:
-    """Check the repeated queries to each zone's upstreams, attributing failures to a faulty DNS pod of that zone.
+    """Check the repeated queries to each DNS zone's upstreams for failures.
 
-    That is done even if only one client saw failures, because samples are small. It is not done for a client that got
-    no response at all, which points to a separate fault.
+    If the zone's region has a faulty DNS pod, failures are marked as its symptom (NET-DNS-012), even if only one client
+    saw them, because samples are small. The exception is a client that got no response at all, which points to a
+    separate fault.
     """
     faulty = regions_with_faulty_server(plan, dns.samples)
     by_zone = grouped((sample.zone, sample) for sample in dns.samples if sample.kind is SampleKind.UPSTREAM)
@@ -566,7 +573,10 @@ def _cache_lifetimes(hops: Sequence[QueryHandling], ttl: int, kind: str) -> Iter
 
 
 def _config_gaps(plan: Plan, dns: Dns, *parts: str) -> list[Finding]:
-    """Return gaps for the DNS configurations that were not read, and for the named `parts` of the DNS facts."""
+    """Return a finding for each DNS configuration that could not be read.
+
+    `parts` names other fields of `dns` whose read errors are reported too.
+    """
     known = {config.region for config in dns.configurations}
     gaps = gap_findings(dns.gaps, "configurations", *parts)
     reported = {gap.region for gap in dns.gaps_in("configurations", *parts)}
@@ -590,7 +600,10 @@ def _unread_imports(dns: Dns) -> list[Finding]:
 
 
 def _cluster_zone_forwards(plan: Plan, dns: Dns) -> list[tuple[str, ZoneForward]]:
-    """Return (region, first forward) for each zone in a cluster domain that a region's servers or caches forward."""
+    """Return (region, forward rule) for each zone under a cluster domain that a region's DNS servers or caches forward.
+
+    Only the first rule for each region and zone is returned.
+    """
     forwards: dict[tuple[str, str], ZoneForward] = {}
     for region, corefile in all_corefiles(dns):
         is_cache = corefile is not server_corefiles(dns).get(region)
@@ -743,7 +756,7 @@ class _RemoteZone:
         return bool(targets) and all(_is_cluster_address(self.dns, address) for address, _ in targets)
 
     def explain_missing_forward(self) -> Findings:
-        """Return a violation for a zone that is not forwarded, or a gap if that proves no fault."""
+        """Report that `client` does not forward the zone: as a violation, or as inconclusive if it may be no fault."""
         zone = remote_zone(self.plan, self.dns, self.client, self.owner)
         subject = zone_ref(self.plan, self.client, zone)
         expected = f"to be forwarded to {self.owner}"
@@ -763,7 +776,10 @@ class _RemoteZone:
         return found
 
     def _why_undecidable(self, match: QueryHandling) -> str:
-        """Return why a missing forward is no proof of a fault, or ""."""
+        """Return the reason why the zone may work without being forwarded; "" if the missing forward is a fault.
+
+        `match` is how the client's CoreDNS handles a name in the zone.
+        """
         zone = zone_of(self.plan, self.owner)
         if zone == zone_of(self.plan, self.client):
             return "both regions have this zone: set regions[].cluster_domain or clusterset_id"
@@ -807,7 +823,7 @@ class _RemoteZone:
         )
 
     def check_upstreams(self, rule: RemoteForward) -> Findings:
-        """Check the upstreams to which `client` forwards the zone of `owner`."""
+        """Check that `client` forwards the zone only to current DNS addresses of `owner`, and that each one answers."""
         subject = zone_ref(self.plan, self.client, rule.zone) + f" ({rule.forward.position})"
         found = Findings()
         if not _frontends(self.plan, self.dns, self.owner):

@@ -96,7 +96,10 @@ def test_database_names_resolve(plan: Plan, dns: Dns) -> Verdict:
 
 
 def _database_responses(dns: Dns, unlisted: Iterable[Finding]) -> list[DnsResponse]:
-    """Return the responses for database names, except of clusters whose pods and Services could not be listed."""
+    """Return the DNS responses for the database's names, except for names in the regions that `unlisted` is about.
+
+    `unlisted` has the findings for clusters whose pods and Services could not be listed.
+    """
     unknown = {place.region for gap in unlisted for place in locate(gap.subject).places}
     responses = (response for purpose in DATABASE_NAMES for response in _record_responses(dns, purpose))
     return [response for response in responses if response.region not in unknown]
@@ -114,8 +117,8 @@ def _missing_public_services(plan: Plan, dns: Dns, responses: Iterable[DnsRespon
 def _check_records(plan: Plan, dns: Dns, responses: Sequence[DnsResponse]) -> list[Finding]:
     """Return findings for wrong DNS answers for database names, grouped by client region and zone.
 
-    A finding that is only about NXDOMAIN for a headless Service without pods has an empty `refutes`, so it turns none
-    of the six answers to no.
+    A finding that is only about NXDOMAIN for a headless Service without pods has an empty `refutes`, so it does not
+    change the answer to any of the report's six summary questions to "no".
     """
     with_pods = {member.region for member in dns.members}
 
@@ -253,7 +256,10 @@ def _check_lookup_delays(plan: Plan, dns: Dns) -> tuple[list[Finding], list[Find
 
 
 def _steps_of_working_lookups(dns: Dns, purpose: QueryPurpose) -> Iterator[DnsResponse]:
-    """Yield the UDP responses of one `purpose` whose name (for SEARCH, whose zone) resolves for that client."""
+    """Yield the UDP responses of one `purpose` for the names that are known to resolve in the client's region.
+
+    For the purpose SEARCH, it suffices that the client's region resolved any database name of the same target region.
+    """
     resolved = [response for response in dns.responses if response.addresses and response.protocol is ProbeProtocol.UDP]
     names = {(response.source.region, response.name) for response in resolved}
     zones = {(response.source.region, response.region) for response in resolved if response.purpose in DATABASE_NAMES}
@@ -355,7 +361,7 @@ def _wrong_short_names(member: DatabasePodDns, addresses: Mapping[str, IPv4Addre
 
 
 def _searched_names(member: DatabasePodDns) -> list[str]:
-    """Return the names of the join list that resolve only through the search list."""
+    """Return the host names in a database pod's `--join` list that resolve only through the DNS search list."""
     return [name for name, _ in member.short_names if ".svc." not in name]
 
 
@@ -747,7 +753,10 @@ def _missing_queries(
     remote: bool = True,
     protocol: ProbeProtocol = ProbeProtocol.UDP,
 ) -> list[Finding]:
-    """Return a gap for each region pair (or region, unless `remote`) that has neither a query nor a recorded gap."""
+    """Return a finding for each pair of regions with no conclusive DNS query of this `purpose` and `protocol`.
+
+    Without `remote`, one query per client region suffices. Regions with a recorded query error are left out.
+    """
     reported = {gap.region for gap in dns.gaps_in("responses")}
     pairs = {(response.source.region, response.region) for response in _local_responses(dns, purpose, protocol)}
     expected: list[tuple[str, str]]

@@ -24,9 +24,9 @@ _NO_CLOSED_FLOW = skips.not_applicable_if(
 
 
 def _unlike_sender(state: str, fleet: Fleet, policies: Policies) -> Verdict | None:
-    """Return an inconclusive verdict if a flow starts at the database, but no pod is available to send it.
+    """Return an inconclusive verdict if a declared flow starts at the database, but no pod can send it; else None.
 
-    Only the flows whose `expect` is `state` (open or closed) are considered. Otherwise return None.
+    Only the flows whose `expect` is `state` (open or closed) are considered.
     """
     roles = {flow.name: fleet.plan.source_role(flow) for flow in fleet.plan.flows if flow.expect == state}
     names = [name for name, role in roles.items() if role and role.name == DATABASE]
@@ -68,7 +68,10 @@ def _evaluate(plan: Plan, flows: Flows, policies: Policies, state: str) -> Verdi
 
 
 def _undecided_flows(flows: Flows, verdicts: Iterable[FlowVerdict], state: str) -> Iterator[Finding]:
-    """Yield a gap for each inconclusive verdict, with the reason of the first gap of its flow or region."""
+    """Yield a finding for each flow that could not be shown to be in the expected `state` (open or closed).
+
+    The finding's reason is that of the first probe error of the flow or its region.
+    """
     for verdict in verdicts:
         if verdict.outcome is Outcome.INCONCLUSIVE:
             reasons = (
@@ -78,9 +81,9 @@ def _undecided_flows(flows: Flows, verdicts: Iterable[FlowVerdict], state: str) 
 
 
 def _target_region_gaps(plan: Plan, flows: Flows, declared: Iterable[DeclaredFlow]) -> Iterator[Finding]:
-    """Yield each declared flow's gaps in regions other than its source regions.
+    """Yield a finding for each error that kept a declared flow from being probed, outside the flow's source regions.
 
-    A flow has a verdict only per source region, so no verdict reports these gaps.
+    A flow has a verdict only per source region, so no verdict reports these errors.
     """
     for flow in declared:
         for gap in flows.gaps:

@@ -123,9 +123,10 @@ def _unplanned_primary(plan: Plan, database: Database) -> Unplanned | None:
 
 
 def _check_clients(region: str, gateways: Sequence[Gateway], primary: Unplanned | None, *, has_gaps: bool) -> Findings:
-    """Check that a read and a write succeeded in a region.
+    """Check that an SQL read and an SQL write succeeded through a region's `gateways`.
 
-    A missing result is reported as a gap, unless `has_gaps` is set or this check has already found a gap.
+    A failed write is marked with `primary`, which is set if the database's primary is outside the planned regions.
+    A missing result is reported as a gap (missing evidence), unless `has_gaps` is set or a gap was already found.
     """
     subject = "clients in " + RegionRef(region)
     detail, code = _first_error(gateways)

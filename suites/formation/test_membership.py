@@ -264,7 +264,7 @@ def _wrong_region_list(plan: Plan, known: set[str]) -> Iterator[Finding]:
 
 
 def _regions_without_nodes(database: Database, nodes: Iterable[DatabaseNode]) -> Iterator[Finding]:
-    """Yield an advisory for each region that was not dropped from a database before its nodes were removed."""
+    """Yield an advisory for each region that a database is still configured with, although it has no database nodes."""
     populated = {node.region for node in nodes}
     databases = grouped((region, goal.database) for goal in database.goals for region in goal.regions)
     for region in sorted(databases.keys() - populated):
@@ -536,7 +536,10 @@ def _join_port_error(
 
 
 def _missing_join_names(plan: Plan, workloads: Workloads, joined: set[PlannedMember]) -> list[str]:
-    """Return the names to add to a join list: the pods that it lacks, in regions of which it lists too few."""
+    """Return the host names of the pods to add to a `--join` list that already leads to the pods in `joined`.
+
+    They are all unlisted pods of each region that has fewer than `JOINS_PER_REGION` pods in the list.
+    """
     counts = Counter(member.region for member in joined)
     return [
         database_of(plan).join_name(member.region, member.pod)

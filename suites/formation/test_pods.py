@@ -255,7 +255,7 @@ def _unready_findings(plan: Plan, workloads: Workloads, database: Database, regi
 
 
 def _describe_dead_members(plan: Plan, database: Database, region: str) -> str:
-    """Return a clause about a region's members that were stopped without decommissioning, or ""."""
+    """Return a clause (", but node ...") naming a region's dead but not decommissioned database nodes; "" if none."""
     live = Counter(region_of_node(plan, node) for node in database.nodes if node.live)
     are_others_complete = all(
         live[other.name] >= database_of(plan).replicas_in(other.name) for other in plan.others(region)
@@ -501,7 +501,10 @@ def test_disruption_budget_limits_evictions(plan: Plan, workloads: Workloads) ->
 
 
 def _budget_coverage_findings(plan: Plan, workloads: Workloads) -> Iterator[Finding]:
-    """Yield the findings of regions that lack one PodDisruptionBudget which selects all of their database pods."""
+    """Yield a finding for each database pod that is not selected by exactly one PodDisruptionBudget.
+
+    Also yield one for each region in which separate budgets each allow a disruption.
+    """
     pods = grouped((pod.region, pod) for pod in workloads.pods)
     unobserved = {gap.region for gap in workloads.gaps_in("budgets", "pods")}
     for region in plan.regions:
@@ -702,10 +705,11 @@ def test_ready_pods_accept_connections(plan: Plan, workloads: Workloads, databas
 def _refused_nodes(
     port: int, to_pod: Sequence[PayloadExchange], to_all_pods: Sequence[PayloadExchange]
 ) -> set[tuple[str, str]]:
-    """Return the nodes that tried a pod's `port`, if the pod refused them all; otherwise an empty set.
+    """Return the (region, node) clients of a pod's `port` if the pod itself refused them all; otherwise an empty set.
 
-    A network policy can reject connections too. So the refusals count only if the pod's other ports refused nobody,
-    and one of these nodes got an answer on the same port of another pod.
+    `to_pod` has the connections to that pod, and `to_all_pods` those to every pod. A network policy can reject
+    connections too. So the refusals count only if the pod's other ports refused nobody, and one of these nodes got an
+    answer on the same port of another pod.
     """
     if any((exchange.attempts[-1].outcome == "refused") != (exchange.port == port) for exchange in to_pod):
         return set()

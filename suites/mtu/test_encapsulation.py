@@ -186,9 +186,10 @@ def _paths_with_extra_hops(
 def _missing_tunnel_evidence(
     plan: Plan, addressing: Addressing, paths: Iterable[tuple[NodeKey, NodeKey]], sizes: Sequence[int]
 ) -> str:
-    """Return why the facts do not show that the planned tunnel is in use, or "".
+    """Return the reason why the planned tunnel is not shown to be in use; "" if the evidence suffices.
 
-    The reason, such as a pool without the tunnel, is not a finding here, because other requirements report it.
+    `paths` are the node pairs with a known hop count, and `sizes` the path MTUs between pods in bytes. The reason, such
+    as a pool without the tunnel, is not a finding here, because other requirements report it.
     """
     configured = {pool.region for pool in addressing.pools if pool.encapsulation == plan.encapsulation.value}
     for region in plan.regions:
@@ -206,7 +207,7 @@ def _missing_tunnel_evidence(
 
 
 def _check_outer_headers(plan: Plan, inventory: Inventory, facts: EncapsulationFacts) -> Findings:
-    """Check the outer header of each captured probe packet."""
+    """Check that the outer header of each captured probe packet matches the planned tunnel."""
     probes = list(_probes_that_need_tunnel(plan, facts.captures))
     return Findings(
         violations=list(_wrong_outer_headers(plan, inventory, facts.tunnels, probes)),
@@ -348,7 +349,10 @@ def test_external_tunnel_packets_reach_no_pod(
 
 
 def _control_packets(crafted: Iterable[CraftedTunnelPacket]) -> Mapping[NodeKey, Sequence[CraftedTunnelPacket]]:
-    """Return the crafted tunnel packets that nodes of the mesh sent as controls, by receiving node."""
+    """Return, by receiving node, the crafted tunnel packets that a node of the mesh sent, not an external host.
+
+    They are the positive control: they show that such a packet is detected if it arrives.
+    """
     return grouped(
         ((packet.region, packet.node), packet) for packet in crafted if packet.sender is PacketOrigin.MESH_NODE
     )
@@ -420,7 +424,7 @@ def pcap_files(captures: Iterable[Capture]) -> dict[str, bytes]:
 
 
 def _direction(capture: Capture, packet: CapturedPacket) -> tuple[NodeKey, NodeKey]:
-    """Return the source and target node of a marked packet, which is either the probe or its reply."""
+    """Return (sending node, receiving node) of a captured packet that is either a probe or the reply to one."""
     forward = capture.target.address in (packet.inner_destination, packet.outer_destination)
     ends = (capture.source, capture.target) if forward else (capture.target, capture.source)
     return _node(ends[0]), _node(ends[1])

@@ -113,9 +113,10 @@ def _padding_remarks(plan: Plan, paths: Iterable[PathMtu], underlay: _NodePaths)
 
 
 def _exceeds_only_assumption(plan: Plan, path: PathMtu, underlay: PathMtu | None) -> bool:
-    """Return whether a path's pod MTU is shown to work, so that it can exceed only an assumed underlay PMTU.
+    """Return whether a path's pod MTU works, and could conflict only with a planned PMTU that is merely assumed.
 
-    That is so if full-size pod packets arrive, they fit any measured underlay PMTU, and the planned PMTU is assumed.
+    It works if full-size pod packets arrive and, with the tunnel's overhead, fit the `underlay` PMTU if that was
+    measured.
     """
     size = path.effective_mtu or 0
     measured = underlay.largest if underlay else None
@@ -152,7 +153,10 @@ def test_pod_mtu_allows_for_overhead(plan: Plan, mtu: Mtu) -> Verdict:
 
 
 def _pod_mtus_above_limit(plan: Plan, pod_paths: Sequence[PathMtu], underlay: _NodePaths) -> list[Finding]:
-    """Report the pod MTUs that the underlay cannot carry; as advisories if all exceed only an assumed PMTU."""
+    """Return findings for the pod MTUs that, with the tunnel's overhead, exceed the path MTU between nodes.
+
+    The findings are advisories if all these MTUs work in practice, and the planned path MTU is merely assumed.
+    """
     deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
     only_assumed = True
     for path in pod_paths:
@@ -442,7 +446,7 @@ class _NodePaths:
                 self._lowest[_pair(path)] = path
 
     def between(self, source: ProbeEndpoint, target: ProbeEndpoint) -> PathMtu | None:
-        """Return the path between two pods' nodes or, if unmeasured, the lowest PMTU between their regions."""
+        """Return the PMTU measurement between two pods' nodes, else the lowest one between their regions, else None."""
         direct = self._by_nodes.get(_nodes(source, target))
         if direct is not None and direct.largest is not None:
             return direct
@@ -498,7 +502,10 @@ def _adaptation_remarks(plan: Plan, paths: Iterable[PathMtu]) -> list[str]:
 def _pmtu_deviation(
     path: PathMtu, pod_mtu: int, node_path: PathMtu | None, overhead: int
 ) -> tuple[str, str, str] | None:
-    """Return (expected, observed, cause) if a path fails at the pod MTU or gives no error above it; otherwise None."""
+    """Return the (expected, observed, cause) texts if a pod path handles packet sizes wrongly; otherwise None.
+
+    Packets of `pod_mtu` bytes must pass, and larger ones must fail with EMSGSIZE or ICMP Fragmentation Needed.
+    """
     largest = path.largest or 0
     if largest < pod_mtu:
         expected = f"packets of {pod_mtu} bytes pass unfragmented"
@@ -680,9 +687,10 @@ def _is_local_pool(plan: Plan, pool: AddressPool) -> bool:
 
 
 def _database_pod_mtu_faults(mtu: Mtu, *, failing_paths: bool) -> Iterator[Finding]:
-    """Report database pods whose MTU differs from that of new pods; if none does, those losing full-size segments.
+    """Report the database pods whose MTU differs from that of newly created pods.
 
-    Lost segments are not reported with `failing_paths`: the probe pods have shown a path fault that explains them.
+    If there are none, report the database pods that lose full-size TCP segments, unless `failing_paths` is set: the
+    probe pods have then shown a path fault that explains the loss.
     """
     deviating = list(_database_pods_with_other_mtu(mtu))
     yield from deviating

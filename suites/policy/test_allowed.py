@@ -110,10 +110,10 @@ def _connected_regions(plan: Plan, enforcement: Enforcement) -> set[tuple[str, s
 
 
 def _with_refuted_answers(plan: Plan, finding: Finding, connected: Container[tuple[str, str]]) -> Finding:
-    """Return a blocked flow's finding, with `refutes` set to the answers that it turns to no.
+    """Return a blocked flow's finding, limited to refuting pod connectivity unless it also threatens survival.
 
-    That is only the answer on pod connectivity, unless the flow is on the RPC port between regions and either a policy
-    denies it or the region pair is not in `connected`. Then the finding is unchanged, and refutes survival too.
+    It threatens survival, and is returned unchanged, if the flow is on the RPC port between regions and either a policy
+    denies it or the region pair is not in `connected`. Otherwise its `refutes` is set to ("pods",).
     """
     location = locate(finding.subject)
     has_rpc = any(traffic.port == database_of(plan).rpc_port for traffic in location.traffic)

@@ -147,7 +147,10 @@ class _DatabaseSelection:
         }
 
     def _staged_policy(self, pod: Endpoint, missing: list[Direction]) -> Setting | None:
-        """Return a staged policy that would select the pod in a missing direction if it were enforced."""
+        """Return the `kind` setting of a staged Calico policy that, if enforced, would select the pod; None if none.
+
+        `missing` has the directions (ingress, egress) in which the pod lacks a policy; only these count.
+        """
         for staged in self.policies.objects:
             if staged.region != pod.cluster or not staged.kind.startswith("Staged"):
                 continue
@@ -197,7 +200,10 @@ def _directions(plan: Plan) -> str:
 def _invalid_policies(
     snapshot: PolicySnapshot, region: str, selecting: Iterable[tuple[Policy, frozenset[Direction]]]
 ) -> Iterator[Finding]:
-    """Yield a gap for each invalid policy that selects the pods in a direction in which no valid one does."""
+    """Yield a finding for each invalid policy that covers a direction (ingress, egress) that no valid policy covers.
+
+    `selecting` pairs each policy with the directions in which it selects the database pods.
+    """
     covered: set[Direction] = set()
     invalid = []
     for policy, directions in selecting:
@@ -247,7 +253,10 @@ def _mislabelled_pods(plan: Plan, pods: Iterable[PolicyEndpoint]) -> Iterator[Fi
 
 
 def _check_templates(plan: Plan, pods: Iterable[PolicyEndpoint]) -> Findings:
-    """Check the labels of the pods' templates. Pods of a region with the same mismatches share a finding."""
+    """Check that the database pods' templates have the labels that the policy intent declares for the database.
+
+    Pods of a region with the same mismatches share a finding.
+    """
     intent = intent_of(plan)
     found = Findings()
     templates: dict[tuple[str, tuple[str, ...]], list[str]] = {}
@@ -326,7 +335,10 @@ def test_remote_endpoints_are_known(plan: Plan, policies: Policies) -> Verdict:
 
 
 def _network_set_gaps(plan: Plan, policies: Policies, local: str, remote: str) -> list[Gap]:
-    """Return the gaps in two regions' policies and pods, which may hide a Calico network set for the remote pods."""
+    """Return the errors in reading the policies and pods of two regions; [] unless the CNI is Calico.
+
+    Such an error may hide a network set in `local` for the pods of `remote`.
+    """
     if plan.cni is not Cni.CALICO_BGP:
         return []
     return [gap for gap in policies.gaps_in("objects", "endpoints") if gap.region in (local, remote)]
@@ -408,7 +420,10 @@ def _reassigned_addresses(subject: str, view: RemoteEndpoints, others: Iterable[
 
 
 def _missing_addresses(subject: str, lacking: Mapping[tuple[str, str], Sequence[RemoteEndpoints]]) -> Iterator[Finding]:
-    """Report the remote database pod addresses that a cluster lacks, once per (source, missing pods) in `lacking`."""
+    """Yield findings for the addresses of remote database pods that a cluster's policy engine does not know.
+
+    `lacking` maps (source such as "network-set", text naming the missing pods) to the engine's views that lack them.
+    """
     for (source, absent), views in lacking.items():
         nodes = format_list(view.node for view in views if view.node)
         origin = f"{source} on {nodes}" if nodes else source

@@ -87,7 +87,10 @@ def _regions_without_listeners(enforcement: Enforcement) -> set[str]:
 
 
 def _required_between_database_pods(plan: Plan, without_listeners: set[str]) -> dict[Hashable, str]:
-    """Return the names of the required probes of undeclared ports, by (source region, target region, protocol)."""
+    """Return the required probes of undeclared ports, as {(source region, target region, protocol): description}.
+
+    They run between the database pods of different regions. UDP is not required toward regions in `without_listeners`.
+    """
     names = [region.name for region in plan.regions]
     return {
         (a, b, protocol): PathRef(
@@ -142,7 +145,10 @@ def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcemen
 
 
 def _required_from_pods_without_role(plan: Plan) -> dict[Hashable, str]:
-    """Return the names of the required probes from pods without a role, by (source region, target region, port)."""
+    """Return the required probes of database ports, as {(source region, target region, port): description}.
+
+    They are sent by pods without a policy role. Ports that are declared open to the source's pod CIDR are left out.
+    """
     names = [region.name for region in plan.regions]
     return {
         (a, b, port): PathRef(

@@ -186,9 +186,9 @@ def _check_denial_ends(flows: Iterable[ObservedFlow]) -> Findings:
 
 
 def _check_access_ends(flows: Sequence[ObservedFlow]) -> Findings:
-    """Check that database pods cannot reach a test pod while it lacks the database labels.
+    """Check that database pods cannot reach a test pod while that pod lacks the database labels.
 
-    This is required only where they cannot reach a pod without a role either.
+    A source is skipped if it also reaches a pod without a policy role in the same region, or did not probe one.
     """
     neighbours = {(flow.source, flow.target.region): flow for flow in flows if flow.target.kind is PeerKind.NO_ROLE}
     found = Findings()
@@ -252,7 +252,7 @@ def test_policy_deletion_restores_connectivity(
 
 
 def check_removal(plan: Plan, policies: Policies, removal: PolicyRemoval) -> Verdict:
-    """Compare probes from before, during and after a temporary NetworkPolicy (NET-POL-017)."""
+    """Verify that connections which a temporary NetworkPolicy denies succeed once it is deleted (NET-POL-017)."""
     predictor = PolicyPredictor(plan, policies, removal.participants)
     stages = [
         resolve_trials(removal.participants, trials) for trials in (removal.before, removal.during, removal.after)
@@ -298,7 +298,10 @@ def _unprobed_region_pairs(plan: Plan, flows: Iterable[ObservedFlow]) -> Iterato
 
 
 def _problem(predictor: PolicyPredictor, before: ObservedFlow, during: ObservedFlow, after: ObservedFlow) -> str:
-    """Return why a connection was not shown to be denied under the temporary policy and open after it; or ""."""
+    """Return "" if a connection was denied under the temporary policy and open after its deletion, else the problem.
+
+    `before`, `during` and `after` are the probes of that connection before, under and after the policy.
+    """
     if during.result is FlowResult.PASSED:
         return "the temporary policy did not deny it: another policy allows it, or NetworkPolicy is not enforced"
     if after.result is FlowResult.PASSED:

@@ -104,9 +104,10 @@ def test_every_selector_matches_something(plan: Plan, policies: Policies) -> Ver
 
 
 def _policies_of_operator(plan: Plan, policies: Policies, snapshot: PolicySnapshot) -> set[tuple[str, str]]:
-    """Return (cluster, path) of the policies of Calico's operator that can select no declared role.
+    """Return (cluster, policy path) of the policies that Calico's operator manages in unrelated namespaces.
 
-    Their rules name optional components, and the operator reverts any edit.
+    Unrelated means that the policy can select no pod of a declared role. The rules of these policies name optional
+    components, and the operator reverts any edit.
     """
     managed = {
         (policy.region, policy.namespace, policy.name)
@@ -141,9 +142,10 @@ def _describe_omitted(policies: Policies) -> list[str]:
 
 
 def _without_test_copies(plan: Plan, snapshot: PolicySnapshot, unmatched: list[DeadRule]) -> list[DeadRule]:
-    """Return the `unmatched` rules, without those of the test namespace that would match while test pods exist.
+    """Return the policy rules that match no pod, evaluating those in the test namespace as if test pods were running.
 
-    A namespaced policy has to be copied there to be tested, and selects nothing between runs.
+    `unmatched` has the rules that match no pod now. A namespaced policy has to be copied to the test namespace to be
+    tested, and selects nothing there between runs.
     """
     namespace = _namespace_of_test_pods(plan, snapshot)
     copies = {policy.path for policy in snapshot.policies if policy.namespace == namespace}
@@ -315,7 +317,10 @@ def _namespace_violations(peer: _PeerSelector, namespaces: set[str] | None) -> I
 def _check_cluster_label(
     plan: Plan, policies: Policies, snapshot: PolicySnapshot, peer: _PeerSelector, peers: list[_PeerSelector]
 ) -> Findings:
-    """Check that a selector names known clusters, or does not need to name any."""
+    """Check that a Cilium peer selector names only known clusters or, if it names none, still selects remote pods.
+
+    The latter is checked only if the policy relies on the selector to allow remote database pods.
+    """
     if peer.values(CLUSTER) is not None:
         return Findings(violations=list(_unknown_clusters(plan, peer)))
     if _relies_on_default(plan, policies, snapshot, peer, peers):
@@ -349,7 +354,11 @@ def _check_default_cluster(snapshot: PolicySnapshot, peer: _PeerSelector) -> Fin
 def _relies_on_default(
     plan: Plan, policies: Policies, snapshot: PolicySnapshot, peer: _PeerSelector, peers: list[_PeerSelector]
 ) -> bool:
-    """Return whether an allow selector matches a remote database pod that no selector with a cluster label matches."""
+    """Return whether a policy allows some remote database pod only through selectors without a cluster label.
+
+    That is so if `peer` is in an allow rule and matches the pod, and none of the `peers` that name a cluster in the
+    same region and kind of rule list matches it.
+    """
     explicit = _sibling_selectors_with_cluster(peer, peers)
     pods = (
         pod for region in plan.others(peer.policy.region) for pod in database_endpoints(plan, policies, region.name)

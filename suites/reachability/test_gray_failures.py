@@ -251,7 +251,7 @@ def _describe_path_coverage(samples: Sequence[LossSample]) -> str:
 
 
 def _blocked_ranges(sample: LossSample) -> list[tuple[int, int]]:
-    """Return the ranges of source ports that fail as a whole, if they account for most of the failed flows."""
+    """Return (first, last) of each source port range whose flows all fail; [] unless they cover most failed flows."""
     ranges = [(first, last) for first, last, tried in sample.failing_ports or () if tried >= MIN_BLOCKED_PORTS]
     covered = sum(first <= port <= last for port in sample.stuck for first, last in ranges)
     return ranges if 2 * covered > len(sample.stuck) else []
@@ -297,7 +297,7 @@ def _pods(cells: Cells) -> Cells:
 
 
 def _confirmed_blackouts(samples: Sequence[HeartbeatSample]) -> set[NodePair]:
-    """Return the node pairs whose heartbeat had a blackout in both directions."""
+    """Return the node pairs whose heartbeat pings went unanswered for a period in both directions."""
     seen = {sample.pair for sample in samples if sample.blackouts}
     return {pair for pair in seen if NodePair(pair.target, pair.source) in seen}
 
@@ -511,7 +511,10 @@ def _failing_ports(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator
 
 
 def _failures_only_of_service(to_service: Sequence[Finding], to_pods: Sequence[Finding]) -> list[Finding]:
-    """Return the failures through the database's Service whose client has no violation toward a database pod."""
+    """Return the findings in `to_service` whose client fails only through the database's Service.
+
+    A finding is left out if its client may also have a violation in `to_pods`, the findings for direct connections.
+    """
     proven = [finding for finding in to_pods if not finding.advisory]
     return [
         replace(finding, symptom_of=_CONNECTIONS)
@@ -580,7 +583,10 @@ def _traffic_limit_annotations(database_ports: DatabasePorts) -> Iterator[Findin
 
 
 def _unanswered_ports(exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
-    """Yield a gap per pod, port and source region for the failures that do not depend on the segment size."""
+    """Yield an inconclusive finding per pod, port and source region for connections that got no proper response.
+
+    Failures that occur only with full-size TCP segments are left out.
+    """
     failures = {}
     for exchange in exchanges:
         if _shortfall(exchange) and not exchange.size_dependent:
@@ -628,7 +634,7 @@ def _outcomes(exchange: PayloadExchange) -> list[str]:
 
 
 def _shortfall(exchange: PayloadExchange) -> str:
-    """Return why the exchange does not show that a full-size segment reaches the port, or ""."""
+    """Return "" if the server acknowledged a full-size TCP segment and answered; otherwise what happened instead."""
     last = exchange.attempts[-1]
     if _outcomes(exchange) not in (["answered"], _SLOW_ONCE):
         return last.outcome
@@ -830,7 +836,10 @@ def _check_rtts(budgets: Budgets, exchanges: Sequence[PayloadExchange]) -> tuple
 
 
 def _confirmed_delay(budgets: Budgets, place: Place, port: int, limits: Mapping[PayloadExchange, float]) -> Finding:
-    """Return the finding for connections that were slow again. `limits` has each one's allowed RTT in microseconds."""
+    """Return the finding for connections to `port` whose RTT was too high in a second measurement too.
+
+    `limits` has each connection's allowed RTT in microseconds.
+    """
     slowest = max(exchange.rtt_us for exchange in limits) / 1000
     declared = any(_exceeds_declared_limit(budgets, exchange.rtt_us, limit) for exchange, limit in limits.items())
     return Finding(

@@ -57,7 +57,7 @@ def test_pods_reach_each_other_inside_clusters(plan: Plan, reachability: Reachab
 def _with_paths(verdict: Verdict, matrix: ReachabilityMatrix, scope: ProbeScope) -> Verdict:
     """Return a met verdict with the node pairs that connected over TCP as its `paths`; other verdicts unchanged.
 
-    When this verdict is the control for another requirement's finding, it counts only for those node pairs.
+    A met verdict can reduce another requirement's finding to an advisory, but only for the node pairs in `paths`.
     """
     if verdict.outcome is not Outcome.MET:
         return verdict
@@ -131,7 +131,10 @@ def _nodes_without_probe_pod(plan: Plan, inventory: Inventory, matrix: Reachabil
 
 
 def _has_node_pairs(region: RegionPlan, matrix: ReachabilityMatrix) -> bool:
-    """Return whether a region has several planned nodes, and has not shrunk to a permitted minimum of one."""
+    """Return whether a region should have two or more nodes to probe between.
+
+    It should if several are planned, unless it has shrunk to one node and its `min_node_count` is 1.
+    """
     nodes = {endpoint.node for endpoint in matrix.endpoints if endpoint.region == region.name}
     has_shrunk = len(nodes) == region.min_node_count == 1
     return region.node_count > 1 and not has_shrunk

@@ -250,7 +250,11 @@ def _throughput_findings(
     limits: Mapping[NodePair, float],
     harmless: set[Rewrite],
 ) -> Iterator[Finding]:
-    """Yield a finding for each node or link with low pod throughput; in the underlay if the hosts are slow too."""
+    """Yield a finding for each of `places`, the nodes or links whose pod throughput is below `limits`.
+
+    The fault is attributed to the underlay if transfers between the hosts are slow too. The packet header rewrites in
+    `harmless` are not named as a cause.
+    """
     samples = {sample.pair: sample for sample in performance.transfers}
     hosts = {
         replace(transfer.pair, on_host=False): transfer for transfer in performance.transfers if transfer.pair.on_host

@@ -256,7 +256,7 @@ def test_pods_reach_the_internet(plan: Plan, inventory: Inventory, paths: Paths,
 def _egress_failures(
     plan: Plan, inventory: Inventory, addressing: Addressing, conclusive: Sequence[EgressProbe]
 ) -> Iterator[Finding]:
-    """Report connections that failed, kept the pod IP, or arrived with the address of another node."""
+    """Report egress connections that failed, left without SNAT (with the pod IP), or had another node's address."""
     nodes = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
     translated = {probe.source.region for probe in conclusive if probe.seen_source and not _is_pod_address(plan, probe)}
     for probe in conclusive:

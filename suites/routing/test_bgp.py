@@ -250,7 +250,7 @@ def test_ibgp_sessions_are_established(
 
 
 def _check_both_ends(index: _SessionIndex, session: ExpectedSession) -> tuple[list[_SessionFault], list[Node]]:
-    """Return the fault of an iBGP session, if any, and the ends that should have been read but were not."""
+    """Check an iBGP session at both nodes; return (at most one fault, nodes whose needed BGP state was not read)."""
     # Both ends are needed: after a peer fails, the other end stays Established until its hold timer expires.
     reverse = ExpectedSession(session.peer, session.node, session.peer_as)
     ends = [end for end in (session, reverse) if index.is_observed(end.node)]
@@ -388,7 +388,10 @@ def _has_no_session(index: _SessionIndex, pair: RegionPair) -> bool:
 
 
 def _cluster_peerings(plan: Plan, index: _SessionIndex) -> Iterator[list[ExpectedSession]]:
-    """Yield groups of cross-cluster sessions. One session of each group must be Established."""
+    """Yield groups of expected cross-cluster BGP sessions, of which at least one per group must be Established.
+
+    A group has one route reflector's sessions with a remote cluster or, in a full mesh, one cluster's with another.
+    """
     for region, remote in plan.ordered_pairs():
         nodes, peers = index.border_nodes(region.name), index.border_nodes(remote.name)
         groups = [[ExpectedSession(node, peer, remote.as_number) for peer in peers] for node in nodes]
@@ -400,7 +403,10 @@ def _cluster_peerings(plan: Plan, index: _SessionIndex) -> Iterator[list[Expecte
 
 
 def _configured_sessions(index: _SessionIndex, candidates: list[ExpectedSession]) -> list[ExpectedSession]:
-    """Return the candidate BGP sessions that exist or whose node was not read; all candidates if there are none."""
+    """Return the `candidates` that may be configured: the session was observed, or its node could not be read.
+
+    If none qualifies, return all of them.
+    """
     return [
         session for session in candidates if index.find(session) or not index.is_observed(session.node)
     ] or candidates
@@ -434,8 +440,9 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
 
 
 def _possible_peers(topology: Peerings, region: RegionPlan) -> Sequence[Node]:
-    """Return the nodes that a BGPPeer may name, whether or not they are verified or up.
+    """Return the nodes of `region` that another cluster's BGPPeer may name, even if they are excluded or down.
 
+    They are all nodes in a full mesh, and otherwise the route reflectors or the nodes that should become reflectors.
     A BGPPeer is not wrong because its node has yet to become a route reflector; NET-ROUTE-003 reports that.
     """
     nodes = [node for node in topology.inventory.registered_nodes if node.region == region.name]
@@ -462,7 +469,10 @@ def _check_peer_ips(
     border: set[Node],
     role: str,
 ) -> tuple[set[RegionPair], list[Finding]]:
-    """Return the pairs of regions with a BGPPeer for a remote border node, and the findings for other BGPPeers."""
+    """Check that each BGPPeer's `peerIP` belongs to a remote node in `border`, the nodes that may peer across clusters.
+
+    Return (the (local, remote) region pairs that have such a BGPPeer, findings for the other BGPPeers).
+    """
     peered: set[RegionPair] = set()
     violations = []
     for peering in peerings:
@@ -540,7 +550,10 @@ class _SessionIndex:
         self.routing = routing
 
     def border_nodes(self, region: str) -> Sequence[Node]:
-        """Return a region's border nodes, and in a full mesh also the excluded nodes that a BGPPeer names."""
+        """Return a region's nodes that may peer with other clusters: its route reflectors, or all in a full mesh.
+
+        In a full mesh, a node that is excluded from the run counts only if a BGPPeer names it.
+        """
         inventory = self._topology.inventory
         border = list_border_nodes(self._plan, inventory, region)
         if self._plan.bgp is not BgpTopology.FULL_MESH:
@@ -613,7 +626,7 @@ class _SessionIndex:
     def _with_wrong_as(
         self, fault: _SessionFault, node: Node, peer: Node, configured: int | None, planned: int
     ) -> _SessionFault:
-        """Add the cause and the advice to a fault, given the end that has the wrong ASN for its peer."""
+        """Return the fault with cause and advice: `node` expects the ASN `configured` of `peer`, not `planned`."""
         cause = f"the peer ASN is {configured}, but {planned} is planned"
         wrong = [
             peering
@@ -660,7 +673,7 @@ class _SessionIndex:
         return replace(fault, advice=advice, correction=_REFLECTORS if isinstance(advice, Fix) else None)
 
     def _configured_as(self, node: Node, peer: Node) -> int | None:
-        """Return the ASN in the BGPPeers for the peer's address, if they agree."""
+        """Return the ASN that `node`'s BGPPeers give for `peer`'s address; None if there are none or they disagree."""
         to_peer = [peering for peering in self._peerings if peering.peer_ip == peer.internal_ip]
         numbers = {peering.as_number for peering in to_peer if is_local(peering, node)}
         return numbers.pop() if len(numbers) == 1 else None

@@ -98,7 +98,7 @@ def test_remote_cidrs_have_disabled_pools(plan: Plan, addressing: Addressing) ->
 
 
 def _remote_cidrs(plan: Plan, region: RegionPlan) -> dict[IPv4Network, tuple[str, RegionPlan]]:
-    """Map each CIDR for which a region needs a disabled pool to its kind and its owner."""
+    """Return {CIDR: ("pod" or "service", owning region)} of remote CIDRs that need a disabled IPPool in `region`."""
     cidrs = {}
     for other in plan.others(region.name):
         for cidr in other.pod_cidrs:
@@ -126,7 +126,7 @@ def _pools_cover(pools: Iterable[AddressPool], cidr: IPv4Network) -> bool:
 def _wrong_pool_settings(
     subject: str, plan: Plan, addressing: Addressing, pool: AddressPool, *, cidr: IPv4Network, owner: RegionPlan
 ) -> list[Finding]:
-    """Return the deviations of a pool for a remote CIDR, with a patch where that is safe."""
+    """Return a finding for each wrong setting of the IPPool for `owner`'s `cidr`, with a patch where that is safe."""
     deviations = _pool_deviations(subject + f" ({pool.name})", plan, addressing, pool, owner=owner)
     spec = remote_pool_spec(pool.cidr, *_encapsulation(plan, owner, addressing))
     if pool.cidr.subnet_of(cidr):  # a wider pool has other addresses, which a patch would affect
@@ -166,7 +166,7 @@ def _missing_pool(
 def _with_pool_patch(finding: Finding, pool: AddressPool, spec: Spec) -> Finding:
     """Return the finding with a fix that patches the IPPool to match `spec`.
 
-    An enabled pool may be in use by pods, so its finding gets a next check instead of a fix.
+    An enabled pool may be in use by pods, so its finding gets advice to check for such pods instead of a fix.
     """
     if not pool.disabled:
         advice = NextCheck(f"Check whether pods of {pool.region} have addresses of the IPPool {pool.name}.")
@@ -285,7 +285,8 @@ def test_traffic_between_clusters_is_not_masqueraded(
 def _check_snat_exemptions(plan: Plan, nodes: Mapping[NodeKey, Datapath], reachability: ReachabilityMatrix) -> Findings:
     """Check that each node exempts remote pod CIDRs from SNAT.
 
-    If a node's settings do not decide this, it is a gap unless a probe shows the source address that arrives.
+    If a node's settings show neither an exemption nor SNAT, the result is inconclusive unless a probe's listener
+    reported the source address that arrived.
     """
     probed = _probed_paths(reachability)
     planned = {region.name for region in plan.regions}

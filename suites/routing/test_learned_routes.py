@@ -84,9 +84,10 @@ class _BlockRoutes:
     undecided: list[tuple[NodeKey, RemoteBlock]] = field(default_factory=list)
 
     def add(self, node: NodeKey, block: RemoteBlock, probed: ProbedAddresses, rib: _Rib | None) -> None:
-        """Tally a node's route to a block as wrong, reached, undecided or learned, from its probes and its RIB.
+        """Classify a node's route to a remote IPAM block from its probes and its RIB, and add it to the tally.
 
-        A probe that got through outweighs the RIB, because the kernel can keep a stale route.
+        The route is wrong, reached (a probe got through), undecided (probes failed for an unknown reason) or learned
+        (only the RIB shows it). A probe that got through outweighs the RIB, because the kernel can keep a stale route.
         """
         if problem := rib and _find_problem(block, probed, rib):
             self.wrong.append((node, (block, problem)))
@@ -262,7 +263,10 @@ def _unlearned_service_cidrs(
     settings: RouteSettings,
     missing: Sequence[tuple[NodeKey, str]],
 ) -> Iterator[Finding]:
-    """Report the nodes that lack a region's service CIDR, with the setting that withholds or does not advertise it."""
+    """Yield findings for the (node, region) pairs in `missing`, whose node has no route to the region's service CIDR.
+
+    A finding names the setting that keeps the CIDR from being advertised to the node, if one is known.
+    """
     for nodes, names in group_by_location(missing):
         for region in map(plan.region, names):
             setting = settings.withholding(nodes, region.service_cidr, region.name)

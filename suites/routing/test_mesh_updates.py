@@ -53,9 +53,10 @@ def test_nodes_receive_updates_of_remote_clusters(
 def _nodes_without_backends(
     plan: Plan, trials: Sequence[LoadBalancingTrial]
 ) -> tuple[list[tuple[NodeKey, str]], list[tuple[NodeKey, str]]]:
-    """Return the (node, region) pairs in which no backend of the region answered the node, in two lists.
+    """Return (lacking, undecided): the (node, region) pairs for which no backend in the region answered the node.
 
-    In the first, none of the node's connections failed, so it lacks the backends. The second has the undecided rest.
+    A pair is lacking if all of the node's connections to the global Service succeeded, which shows that the node does
+    not know the region's backends. It is undecided if some connections failed.
     """
     lacking: list[tuple[NodeKey, str]] = []
     undecided: list[tuple[NodeKey, str]] = []
@@ -115,7 +116,10 @@ def _without_updates(plan: Plan, path: PathRef, why: Explanation) -> Finding:
 
 
 def _service_gaps(plan: Plan, federation: Federation) -> list[Finding]:
-    """Return a gap for each region in which the global Service was not tested, and the recorded errors."""
+    """Return a finding for each region in which the global Service was not tested; [] if it was tested in all.
+
+    These findings are preceded by one for each error that the test recorded.
+    """
     tested = (trial.region for trial in federation.balance)
     missing = missing_region_gaps(plan, tested, "a global Service")
     return gap_findings(federation.gaps, "balance") + missing if missing else []
@@ -127,7 +131,7 @@ def _unserved(plan: Plan, trial: LoadBalancingTrial) -> list[str]:
 
 
 def _paths(plan: Plan, inventory: Inventory, pairs: list[tuple[NodeKey, str]]) -> Iterator[tuple[PathRef, str, str]]:
-    """Group (node, remote region) by the two regions, and yield (subject, local region, remote region)."""
+    """Group (node, remote region) `pairs` by region pair; yield (finding subject, local region, remote region)."""
     for nodes, directions in group_by_location((node, (node[0], remote)) for node, remote in pairs):
         for local, remote in directions:
             target = remote_ref(plan, mesh_name(plan.region(remote)))

@@ -394,7 +394,7 @@ def _check_endpoint_addresses(
 
 
 def _is_connected(federation: Federation, setting: RemoteClusterConfig) -> bool:
-    """Return whether an agent or KVStoreMesh is connected to the endpoint itself, and not to a cache."""
+    """Return whether an agent or KVStoreMesh is connected to the remote cluster of `setting`, and not via a cache."""
     reached = {(link.region, link.remote) for link in federation.remotes if link.connected and not link.cached}
     return (setting.region, setting.remote) in reached
 

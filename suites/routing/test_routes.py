@@ -328,7 +328,10 @@ def _unplanned_prefixes(
     prefixes: _PlannedPrefixes,
     as_numbers: Mapping[str, int | None],
 ) -> tuple[list[_PrefixDeviation], Mapping[IPv4Network, set[IPv4Address]]]:
-    """Return the learned prefixes that must not be advertised, and the peers that advertise each."""
+    """Find the `learned` BGP routes that must not be advertised; return (deviations, advertising peers by prefix).
+
+    Each deviation is (node that has the route, (prefix, text naming the origin AS, reason)).
+    """
     deviations: list[_PrefixDeviation] = []
     sources: defaultdict[IPv4Network, set[IPv4Address]] = defaultdict(set)
     for route, holders in learned:
@@ -379,7 +382,10 @@ def _unplanned_prefix(
     prefixes: _PlannedPrefixes,
     redistributed: Mapping[IPv4Network, Sequence[NodeKey]],
 ) -> Finding:
-    """Attribute the prefix to a redistributed kernel route, or else to a missing export filter."""
+    """Return the finding for a prefix that BGP must not advertise.
+
+    The cause is a kernel route that BIRD redistributes if `redistributed` has the prefix, else a missing export filter.
+    """
     if prefix in redistributed and prefix != DEFAULT_ROUTE:  # every node has one
         nodes = format_list(map(qualify_name, redistributed[prefix]))
         cause = f"BIRD redistributes a kernel route that was added on {nodes}"
@@ -391,9 +397,9 @@ def _unplanned_prefix(
 
 
 def _originators(routing: Routing, prefix: IPv4Network) -> set[NodeKey]:
-    """Return the nodes that have the prefix only from a source other than BGP; none if AS paths were read.
+    """Return the nodes that originate a prefix: those that have a route to it, but none that was learned over BGP.
 
-    Without AS paths, nothing else shows where a prefix originates.
+    This is needed only for routes from CalicoNodeStatus, which has no AS paths. Otherwise the set is empty.
     """
     if not routing.from_node_status:
         return set()
@@ -499,7 +505,12 @@ _Locate = Callable[[NodeKey, RemoteBlock], Layer | None]
 
 @dataclass(frozen=True)
 class _NodeRoutes:
-    """A FIB, its more specific routes by remote block, and its routes in remote pod CIDRs that match no block."""
+    """A node's kernel routing table (FIB), with its routes to remote pod addresses classified.
+
+    Attributes:
+        more_specific: by remote IPAM block, the routes to a part of that block.
+        unmatched: the routes in remote pod CIDRs that match no block.
+    """
 
     table: PrefixTable[FibRoute]
     more_specific: dict[IPv4Network, list[FibRoute]] = field(default_factory=dict)
@@ -534,7 +545,7 @@ class _Fib:
 
     @cached_property
     def blocks(self) -> dict[str, list[RemoteBlock]]:
-        """Remote blocks by local region."""
+        """For each region, the IPAM blocks of the other regions."""
         return remote_blocks(self.plan, self.inventory, self.addressing)
 
     @cached_property
@@ -580,7 +591,7 @@ class _Fib:
     ) -> list[IPv4Address]:
         """Return the next hops (`endpoints`) of a route that are not the node that owns the IPAM block.
 
-        If the owner is unknown, return them only if at least one of them is not the address of any node.
+        If the owner is unknown and each of these next hops is the address of some node, return [].
         """
         # Calico IPAM can borrow an address from another node's block.
         allowed = self.address_hosts.get(route.prefix) or block.endpoints
@@ -627,7 +638,10 @@ class _Fib:
 
     @cached_property
     def _remote(self) -> dict[str, tuple[PrefixTable[int], PrefixTable[RemoteBlock]]]:
-        """By local region, the remote pod CIDRs with their shortest block prefix length, and the remote blocks."""
+        """For each region, two lookup tables: (the other regions' pod CIDRs, the other regions' IPAM blocks).
+
+        The first maps each pod CIDR to the shortest prefix length of its region's blocks.
+        """
         return {
             region: (
                 PrefixTable(
@@ -734,7 +748,7 @@ class _Fib:
 
     @property
     def gaps(self) -> list[Finding]:
-        """Gap findings for unobserved FIBs and IPAM blocks."""
+        """Return findings for the nodes' routing tables and the IPAM blocks that could not be read."""
         return [
             *gap_findings([*self.inventory.gaps, *self.addressing.gaps]),
             *missing_region_gaps(self.plan, (block.region for block in self.addressing.blocks), "its blocks"),
@@ -747,7 +761,10 @@ class _Fib:
         return Layer.RIB if prefixes is not None and block.cidr not in prefixes else None
 
     def next_hop_layer(self, node: NodeKey, block: RemoteBlock) -> Layer | None:
-        """Return the layer at fault for a wrong next hop: FIB if redistributed, RIB if from BGP, otherwise None."""
+        """Return the layer that caused a node's wrong next hop to a block; None if it is unknown.
+
+        It is FIB if BIRD imported the block's route from some node's kernel, else RIB if the route came from BGP.
+        """
         if block.cidr in self._kernel_imports:
             return Layer.FIB
         routes = self.tables[node].longest(block.cidr)
@@ -789,7 +806,7 @@ class _Fib:
         return findings
 
     def _common_layer(self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], locate: _Locate) -> Layer | None:
-        """Return the layer of the fault, if it is the same for all nodes and blocks."""
+        """Return the faulty layer, such as RIB, if `locate` gives the same for all nodes and blocks; else None."""
         alike = equivalent_nodes(nodes, self._routes, self._rib)
         layers = {locate(group[0], block) for group in alike for block in blocks}
         return layers.pop() if len(layers) == 1 else None
@@ -869,7 +886,10 @@ class _Fib:
         return {(region, block.cidr) for region, rib in ribs for block in blocks if block.cidr in rib}
 
     def _uninstalled_encapsulations(self, learned: set[tuple[str, IPv4Network]]) -> set[str]:
-        """Return the encapsulations of the pools that contain a learned block, but have no kernel route from BGP."""
+        """Return the encapsulation of each IP pool whose routes were learned over BGP, but not installed in a kernel.
+
+        `learned` has (local region, CIDR) of the remote IPAM blocks that were learned.
+        """
         return {
             pool.encapsulation
             for pool in self._pools_without_bgp_routes
@@ -881,7 +901,10 @@ class _Fib:
         return {region for (region, _), table in self.tables.items() if table.exact(block.cidr)} - {block.region}
 
     def _pools_routed_by(self, protocols: Container[str]) -> set[AddressPool]:
-        """Return the pools into which some node of their cluster has a route via a gateway from one of `protocols`."""
+        """Return the IP pools for which a node of the pool's cluster has a kernel route that one of `protocols` added.
+
+        Only routes via a gateway count.
+        """
         return {
             pool
             for route, _ in distinct_rows(self.forwarding.routes)
@@ -1012,7 +1035,10 @@ def _check_service_routes(
 def _check_service_next_hops(
     fib: _Fib, routes: Iterable[tuple[NodeKey, RegionPlan, FibRoute]]
 ) -> tuple[list[tuple[NodeKey, tuple[str, _Problem]]], list[Finding]]:
-    """Return the routes that do not lead to their region, and gaps for those whose next hop is unknown."""
+    """Check that each (node, remote region, route to its service CIDR) in `routes` leads to that region.
+
+    Return (misdirected routes as (node, (region name, problem)), findings for the routes whose next hop is unknown).
+    """
     misdirected = []
     unknown = []
     for key, other, route in routes:
@@ -1092,7 +1118,10 @@ class _PlannedPrefixes:
         return [NodeRef(block.region, block.node) for block in self._owned.longest(prefix) if block.node]
 
     def _may_advertise(self, region: RegionPlan, route: RibRoute) -> bool:
-        """Return whether the prefix is a Service range of the region, a pod aggregate or a valid host route."""
+        """Return whether `region` may advertise the route's prefix over BGP.
+
+        It may advertise its Service ranges, an aggregate of its pod blocks, and a pod /32 that leads to the right node.
+        """
         prefix, is_host = route.prefix, route.prefix.prefixlen == ADDRESS_BITS
         if self.is_external(prefix):
             configured = self._external.get(region.name, ())

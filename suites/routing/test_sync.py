@@ -301,5 +301,8 @@ def _is_local(entry: KnownNode, region: str, regions: Mapping[str, RegionPlan]) 
 
 
 def _is_node_of(region: RegionPlan, address: IPv4Address | None, named: RegionPlan) -> bool:
-    """Return whether an address is in `region`'s node CIDRs, and not also in those of a different `named` region."""
+    """Return whether the address of an entry in a Cilium agent's node list belongs to a node of `region`.
+
+    `named` is the region that the entry claims. If the address is in the node CIDRs of both, it belongs to `named`.
+    """
     return covers(region.node_cidrs, address) and (named.name == region.name or not covers(named.node_cidrs, address))

@@ -102,7 +102,10 @@ def _check_restarts(outage: Outage, region: str) -> Findings:
 
 
 def _check_continuity(plan: Plan, relevant: Sequence[Outage], expected: str, regions: dict[str, list[str]]) -> Verdict:
-    """Check for stalls, broken sessions and probe loss. `regions` maps outage names to the client regions."""
+    """Verify that the outages caused no SQL stall above the budget, broken SQL session or long loss of probes.
+
+    `regions` has the regions whose clients are checked, by outage name. `expected` begins the verdict's expectation.
+    """
     limit = plan.budgets.stall.total_seconds()
     violations: list[Finding] = []
     gaps: list[Finding] = []
@@ -236,7 +239,10 @@ def _check_paths(outage: Outage, limit: float, delays: Sequence[Window]) -> Find
 def _tally_probes(
     outage: Outage, injected: float, healing: float
 ) -> tuple[defaultdict[RegionPair, list[float]], dict[RegionPair, int]]:
-    """Return, by region pair, the times of all answered probes and the number of those lost during the fault."""
+    """Return two mappings by region pair: (times of all answered probes, number of probes lost during the fault).
+
+    The fault lasts from the time `injected` to the time `healing`.
+    """
     successes: defaultdict[RegionPair, list[float]] = defaultdict(list)
     missed: defaultdict[RegionPair, int] = defaultdict(int)
     for sample in sorted(outage.paths, key=lambda sample: sample.at):
@@ -268,7 +274,11 @@ def _describe_restart(before: DatabasePod, after: DatabasePod | None) -> str:
 
 
 def _measure_stall(outage: Outage, availability: Availability, limit: float) -> tuple[float, list[Finding]]:
-    """Return the longest stall during the fault (s), and the gaps that invalidate the measurement."""
+    """Return (longest stall of the SQL clients during the fault in seconds, findings that invalidate that number).
+
+    It is invalid if the clients stalled for over `limit` seconds before the fault, or idled long enough to hide a
+    stall.
+    """
     steady, injected, healing = outage.times(Milestone.STEADY, Milestone.INJECTING, Milestone.HEALING)
     operations = select_operations(outage.operations, availability.region, availability.work)
     stall = worst_stall(outage, availability.region, availability.work, injected, healing)

@@ -220,7 +220,11 @@ def _describe_rpo(plan: Plan, outages: Sequence[Outage]) -> str:
 
 
 def _check_goals(plan: Plan, database: Database) -> tuple[list[Finding], list[Finding]]:
-    """Return (violations, gaps) for CockroachDB's survival goals and DB-SURV-012, or PostgreSQL's replication mode."""
+    """Check that the database is configured to survive a region's loss; return (violations, inconclusive findings).
+
+    CockroachDB must accept SURVIVE REGION FAILURE, and its data must survive the loss of any region (DB-SURV-012).
+    PostgreSQL must replicate synchronously across regions.
+    """
     subject = "the database"
     if database.engine == POSTGRESQL:
         expected = "synchronous cross-region replication"

@@ -103,10 +103,10 @@ def test_quorum_loss_stops_writes_without_data_loss(
 
 
 def _unless_quorum_is_lost(plan: Plan, database: Database, outages: Sequence[Outage], expected: str) -> Verdict | None:
-    """Return the check's verdict if losing two of four regions may not have cost the database its quorum.
+    """Return a verdict that ends the check early if a two-region outage may have left a quorum; otherwise None.
 
-    It is not tested if some ranges kept a quorum, and inconclusive if their placement is unknown. Otherwise return
-    None, and the check proceeds.
+    That is possible only with four regions. The verdict is "not tested" if some system ranges kept a quorum, and
+    inconclusive if their placement is unknown.
     """
     if not outages or len(plan.regions) != 4 or has_primary(database):
         return None
@@ -195,7 +195,7 @@ def _impact_of(plan: Plan, database: Database, outage: Outage) -> Impact:
 
 
 def _recovery_limit(plan: Plan, database: Database, impact: Impact) -> float:
-    """Return the RTO budget (s), or the rejoin budget if the workload's data loses its quorum."""
+    """Return the seconds allowed for recovery: the RTO budget, or the rejoin budget if the workload loses quorum."""
     inquorate = (SYSTEM if has_primary(database) else WORKLOADS_DATABASE) in impact.databases
     budget = plan.budgets.rejoin if inquorate else plan.budgets.rto
     return budget.total_seconds()

@@ -83,7 +83,7 @@ def test_all_regions_trust_planned_ca(plan: Plan, tls: Tls) -> Verdict:
 
 
 def _ca_bundles(plan: Plan, tls: Tls) -> Iterator[tuple[str, str, Sequence[Certificate]]]:
-    """Yield (region, location, bundle) from the Secrets, then from the pods."""
+    """Yield (region, description of where it is, certificates) for each CA bundle in a Secret, then in a pod."""
     for entry in _planned_entries(plan, tls):
         if entry.entry == CA_ENTRY:
             yield entry.region, _describe_entry(entry), entry.certificates
@@ -202,9 +202,9 @@ def _check_pod_name_verification(plan: Plan, tls: Tls) -> Findings:
 
 
 def _holders(tls: Tls, certificate: Certificate, members: list[PlannedMember]) -> list[PlannedMember]:
-    """Return the database pods whose names a certificate must cover.
+    """Return the database pods among `members` whose names a certificate must cover.
 
-    If some of `members` serve it and others serve a different one, those are the pods that serve it; otherwise all.
+    Return only the pods that serve the certificate if other `members` serve a different one; otherwise return all.
     """
     served = {
         (handshake.region, handshake.pod): handshake.chain[0].fingerprint
@@ -500,10 +500,10 @@ def _mounts_ca(tls: Tls, region: str) -> bool:
 
 
 def _is_secret_needed(database: DatabasePlan, tls: Tls, region: str, stem: str) -> bool:
-    """Return whether the node Secret or the root client Secret, as selected by `stem`, must exist in a region.
+    """Return whether a region must have the node Secret (if `stem` is `NODE`) or else the root client Secret.
 
-    The node Secret always must. The client Secret must only if it has another name than the default, or if pods mount
-    its deleted key.
+    The node Secret is always needed. The client Secret is needed only if its planned name is not the default, or if
+    pods mount a root client key that no Secret holds.
     """
     declared = database.client_secret != DatabasePlan.client_secret
     return stem == NODE or declared or _mounts_deleted_root_key(tls, region)

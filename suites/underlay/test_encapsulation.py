@@ -53,7 +53,10 @@ def test_tunnels_are_closed_to_internet(plan: Plan, encapsulation: Encapsulation
 
 
 def _check_captures(encapsulation: EncapsulationFacts, external: Iterable[CraftedTunnelPacket]) -> Findings:
-    """Check that no node captured an external packet, while each captured a control packet from another node."""
+    """Check that no node captured a tunnel packet that an external host sent.
+
+    The result for a node is inconclusive unless it captured a packet from another node, which shows that capture works.
+    """
     verified = {
         (packet.region, packet.node)
         for packet in encapsulation.crafted

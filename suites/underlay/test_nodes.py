@@ -124,10 +124,10 @@ def _unanswered_pings(results: Mapping[NodePair, PairResult]) -> list[tuple[Node
 def _ping_gaps(
     results: Mapping[NodePair, PairResult], inventory: Inventory, with_tcp: set[NodePair]
 ) -> Iterator[Finding]:
-    """Yield gaps for missing or inconclusive pings between nodes.
+    """Yield findings for the node pairs whose ping is missing or inconclusive.
 
-    For the pairs in `with_tcp`, which connect over TCP, the gap has NET-POD-002 as its control, because a ping could
-    show only that ICMP is filtered.
+    For the pairs in `with_tcp`, which connect over TCP, the finding is only an advisory if pod connectivity
+    (NET-POD-002) is met, because a ping could show only that ICMP is filtered.
     """
     others = {pair: result for pair, result in results.items() if pair not in with_tcp}
     yield from _pair_gaps(others, inventory, "a conclusive ping")
@@ -148,7 +148,10 @@ def _failed_pings(
     group: tuple[frozenset[NodeKey], list[NodeKey], ProbeOutcome],
     closed: set[NodePair],
 ) -> Findings:
-    """Return findings for a (sources, targets, outcome) group of failed pings. TCP also fails for `closed` pairs."""
+    """Return findings for a `group` (source nodes, target nodes, outcome) of failed pings.
+
+    `closed` has the node pairs between which TCP fails too.
+    """
     sources, targets, outcome = group
     subject = describe_node_path(sources, targets, inventory)
     cause = "a route, peering or security group blocks traffic between the VPCs, or the node is down"
@@ -309,7 +312,10 @@ def test_pods_reach_the_mesh_control_plane(
 
 
 def _controlled_pod_probes(underlay: Underlay) -> dict[_Connection, tuple[ProbeOutcome, str]]:
-    """Return the conclusive port probe results of the pods that reach at least one remote mesh control plane."""
+    """Return (outcome, detail) by connection for the conclusive probes from pods to remote control plane ports.
+
+    A pod's probes are included only if one of them was accepted or refused, which shows that the pod's network works.
+    """
     probes = [probe for probe in underlay.pod_port_probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
     controlled = {probe.source for probe in probes if probe.outcome in UNFILTERED}
     return {_Connection.of(probe): (probe.outcome, probe.detail) for probe in probes if probe.source in controlled}
@@ -321,7 +327,10 @@ def _blame_dead_paths(
     results: Mapping[_Connection, tuple[ProbeOutcome, str]],
     dead: Collection[NodePair],
 ) -> list[Finding]:
-    """Return the violations, with the `dead` pod paths as their cause if those explain every failed connection."""
+    """Return the violations, with broken pod connectivity as their cause if it explains every failed connection.
+
+    `dead` has the (source node, target node) pairs whose pod-to-pod path is broken.
+    """
     if plan.cni is Cni.CILIUM_CLUSTERMESH and _needs_dead_paths(results, dead):
         cause = "a NodePort forwards to a pod on another node, which this node does not reach"
         return [replace(finding, cause=cause, symptom_of="NET-POD-006", effects=()) for finding in violations]
@@ -597,7 +606,10 @@ def _exposed_ports(probes: Iterable[ExternalPortProbe]) -> Iterator[Finding]:
 
 
 def _unconfirmed_addresses(underlay: Underlay, probes: Iterable[ExternalPortProbe]) -> Iterator[Finding]:
-    """Yield a gap for each address at which the lack of a response does not prove a filter."""
+    """Yield an inconclusive finding for each address whose silence does not prove that a firewall drops the probes.
+
+    That is so if a probe was inconclusive, or no administrator's connection confirmed that the address is reachable.
+    """
     reached = confirmed_public_addresses(underlay)
     unconfirmed: dict[str, ExternalPortProbe] = {}
     for probe in probes:

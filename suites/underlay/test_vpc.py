@@ -190,7 +190,10 @@ def _peering_problems(plan: Plan, end: PeeringEnd, other: RegionPlan) -> Iterato
 def _gateway_problems(
     networks: CloudNetworks, region: RegionPlan, inactive: list[PeeringEnd], routes: list[CloudRoute]
 ) -> Iterator[PathProblem]:
-    """Yield the problems of a path without an active peering: its routes must use a gateway that is attached."""
+    """Yield the problems of `routes` between two VPCs without an active peering, which need an attached gateway.
+
+    `inactive` has the peerings between these VPCs that exist but are not active.
+    """
     gateways = (RouteTarget.TRANSIT, *(() if inactive else OPAQUE_TARGETS))
     indirect = [route for route in routes if route.target in gateways]
     for route in indirect:

@@ -100,7 +100,10 @@ class PolicyCompiler:
         return chain
 
     def _matches(self, rule: FelixRule, pod: WorkloadEndpoint, *, egress: bool) -> Iterator[PacketMatch]:
-        """Yield a rule's packet matches; none if its source (for egress) or destination (ingress) excludes the pod."""
+        """Yield the packet matches that implement a policy rule for a pod, in the egress or else the ingress direction.
+
+        Yield nothing if the pod does not match the rule's source (for egress) or destination (for ingress).
+        """
         local, remote = (rule.source, rule.target) if egress else (rule.target, rule.source)
         if not _matches_pod(local, pod):
             return

@@ -120,7 +120,10 @@ class RemoteEndpointCache:
         self._notify()
 
     def apply_event(self, name: str, resource: Resource, kind: ChangeKind, obj: KubeObject) -> None:
-        """Cache a watch event of cluster `name`, unless it was removed: a cancelled watch may still deliver one."""
+        """Apply a watch event from the remote cluster `name` to the cache.
+
+        Events of a cluster that was removed from the cache are ignored: a cancelled watch may still deliver one.
+        """
         if name not in self._objects:
             return
         cached = self._objects[name][resource]

@@ -218,7 +218,10 @@ def _rules(rules: Iterable[Mapping[str, Any]] | None, namespace: str) -> tuple[F
 
 
 def _is_for_ipv4(rule: Mapping[str, Any]) -> bool:
-    """Return False for IPv6 rules, and for rules that Felix ignores because `notNets` excludes every address."""
+    """Return whether a Calico policy rule applies to IPv4 traffic.
+
+    IPv6 rules do not, nor do rules that Felix ignores because `notNets` excludes every address.
+    """
     entities = [rule.get(name) or {} for name in ("source", "destination")]
     excludes_all = any(ip_network(net).prefixlen == 0 for entity in entities for net in entity.get("notNets") or ())
     other_family = any(entity.get("nets") and not parse_nets(entity["nets"]) for entity in entities)
@@ -334,7 +337,7 @@ def _kubernetes_rules(
 def _kubernetes_ports(
     ports: Iterable[Mapping[str, Any]] | None,
 ) -> Iterator[tuple[str | None, tuple[PortSpec, ...] | None]]:
-    """Yield (protocol, ports) for each protocol in the list. None matches any."""
+    """Yield (protocol, ports) for each protocol in a NetworkPolicy rule's `ports`; None means any protocol or port."""
     if not ports:
         yield None, None
         return

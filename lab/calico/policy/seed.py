@@ -73,7 +73,7 @@ def isolation_policy(topology: LabTopology, region: LabRegion) -> KubeObject:
 
 
 def default_deny(region: LabRegion, exempt: Sequence[str]) -> KubeObject:
-    """Return a policy that allows only cluster DNS to the pods outside the `exempt` namespaces."""
+    """Return a policy that denies all pod traffic except egress to cluster DNS, outside the `exempt` namespaces."""
     names = ", ".join(f'"{name}"' for name in exempt)
     spec = {
         "order": _DEFAULT_DENY_ORDER,

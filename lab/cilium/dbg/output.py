@@ -75,7 +75,7 @@ def metrics(state: AgentState) -> str:
 
 
 def timeout(setting: str, state: AgentState) -> str:
-    """Render `config get` for `setting`, a timeout of established TCP connections, as a number of nanoseconds."""
+    """Render `config get SETTING` for a TCP connection timeout: its value in nanoseconds, by default 8000 s."""
     return f"{parse_duration(state.settings.get(setting, '8000s')).total_seconds() * 1e9:.0f}\n"
 
 

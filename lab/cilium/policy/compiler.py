@@ -107,7 +107,7 @@ def build_policy_ipcache(
 
 
 def named_ports(pod: KubeObject) -> dict[tuple[str, str], int]:
-    """Return a pod's named ports, by (name, lowercase protocol)."""
+    """Return the numbers of a pod's named ports, by (name, lowercase protocol)."""
     return {
         (str(port["name"]), str(port.get("protocol") or "TCP").lower()): int(port["containerPort"])
         for container in pod["spec"].get("containers") or ()
@@ -252,7 +252,10 @@ class _ChainBuilder:
     def _named_port_matches(
         self, port: PortProtocol, rule: AgentRule, pod: EnforcedEndpoint, peers: _ResolvedPeers
     ) -> Iterator[PacketMatch]:
-        """Resolve a named port at the destination pod. Pods without that port do not match."""
+        """Yield the packet matches for a rule's named port, with the port number that each destination pod gives it.
+
+        Destination pods without that port do not match.
+        """
         key = (port.name, port.protocol)
         if rule.direction is RuleDirection.INGRESS:
             if (number := pod.ports.get(key)) is not None:
@@ -295,7 +298,7 @@ class _ChainBuilder:
 
 
 def _by_protocol(ports: Iterable[PortProtocol]) -> dict[str, tuple[tuple[int, int], ...] | None]:
-    """Group port ranges by protocol. None means all ports."""
+    """Return the (first, last) port ranges of each protocol, or None for a protocol of which all ports match."""
     grouped: dict[str, tuple[tuple[int, int], ...] | None] = {}
     for port in ports:
         ranges = grouped.get(port.protocol, ())

@@ -140,7 +140,10 @@ class _SpecParser:
         return AgentRule(direction, deny, peers, ports, icmp_types, name)
 
     def _peers(self, entry: Mapping[str, Any], direction: RuleDirection, name: str) -> tuple[RulePeer, ...] | None:
-        """Parse a rule's peers. An empty list matches no peer; an absent one matches all and yields None."""
+        """Parse the sources or destinations of a Cilium policy rule.
+
+        Return None, which matches all peers, if the rule has no peer field. An empty list matches no peer.
+        """
         fields = [field for field in _PEER_FIELDS[direction] if entry.get(field) is not None]
         if sum(bool(entry[field]) for field in fields) > 1:
             raise InvalidPolicyError(f"{name} has peers of several kinds: {', '.join(fields)}")
@@ -211,7 +214,10 @@ class _SpecParser:
 
 
 def with_default_cluster(selector: EndpointSelector, semantics: PolicySemantics) -> EndpointSelector:
-    """Restrict a peer selector that names no cluster to the local one, if that is the agent's default."""
+    """Return a peer selector, limited to the local cluster if `policy-default-local-cluster` is on.
+
+    A selector that already names a cluster is returned unchanged.
+    """
     if not semantics.local_cluster or selector.has_key(CLUSTER_KEY):
         return selector
     return selector.with_requirements(has_value(CLUSTER_KEY, semantics.cluster))
@@ -265,7 +271,7 @@ def read_network_policy(obj: Mapping[str, Any], semantics: PolicySemantics) -> P
 
 
 def _kubernetes_peers(entries: Any, namespace: str, semantics: PolicySemantics) -> tuple[RulePeer, ...] | None:
-    """Parse a peer list. A missing or empty list matches all peers, and yields None."""
+    """Parse a NetworkPolicy's `from` or `to` list. Return None, which matches all peers, if it is missing or empty."""
     return tuple(_kubernetes_peer(entry, namespace, semantics) for entry in entries) if entries else None
 
 

@@ -52,7 +52,7 @@ def isolation_policy(topology: LabTopology, region: LabRegion) -> KubeObject | N
 
 
 def default_deny(region: LabRegion, exempt: Sequence[str]) -> KubeObject:
-    """Return a policy that allows only cluster DNS to the pods outside the `exempt` namespaces."""
+    """Return a policy that denies all pod traffic except egress to cluster DNS, outside the `exempt` namespaces."""
     not_exempt = {"key": NAMESPACE_KEY, "operator": "NotIn", "values": list(exempt)}
     return {
         "apiVersion": "cilium.io/v2",
@@ -81,7 +81,7 @@ def _section(plan: Plan, policy: PolicyPlan, region: LabRegion, side: str) -> It
 
 
 def _peer(plan: Plan, policy: PolicyPlan, role: str, regions: list[str]) -> dict[str, Any]:
-    """Build a selector for a role's pods in the given regions."""
+    """Build a Cilium endpoint selector for the pods in `regions` that have a policy role, such as the database."""
     database = database_of(plan)
     label = policy.role(role)
     conditions = {

@@ -121,7 +121,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _federation_faults(region: LabRegion, remote: LabRegion) -> Iterator[Fault]:
-    """Yield the faults in the access of `region` to the API server of `remote`."""
+    """Yield faults in the credentials, permissions and configuration with which `region` reads the API of `remote`."""
     untrusted = b64encode(untrusted_ca_pem()).decode()
     for name, requirement, entry, key, value, description in (
         ("token-revoked", "MESH-CP-002", "user", "token", "revoked", "a revoked token"),

@@ -148,7 +148,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _access_faults(region: LabRegion, remote: LabRegion) -> Iterator[Fault]:
-    """Yield the faults in the access of `region` to the kvstore of `remote`."""
+    """Yield faults in the certificates and settings with which `region` reads the Cluster Mesh etcd of `remote`."""
     cluster, settings = str(remote.plan.cluster_name), f"{_SECRETS}/{CLUSTERMESH_SECRET}"
 
     def use_admin(values: SecretData, admin: LabAdmin) -> SecretData:
@@ -217,7 +217,7 @@ def _access_faults(region: LabRegion, remote: LabRegion) -> Iterator[Fault]:
 
 
 def _dns_service(*, is_global: bool) -> KubeObject:
-    """Build a Service for the DNS pods, which every cluster has."""
+    """Build a Service that selects the DNS pods, which every cluster has; `is_global` makes it a Cilium global one."""
     metadata = {"name": "partly-global", "annotations": {"service.cilium.io/global": "true"} if is_global else {}}
     spec = {"selector": {"k8s-app": "kube-dns"}, "ports": [{"port": 53}]}
     return {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}

@@ -28,7 +28,7 @@ from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the membership and replication faults."""
+    """Yield the faults in the database's cluster membership and replication."""
     _, second, third = lab.regions
     plan = database_of(lab.plan)
     yield database_fault(

@@ -79,7 +79,8 @@ def _writes_repeated() -> Fault:
 def _insert_trigger_fault(name: str, summary: str, requirement: str, table: str, timing: str, body: str) -> Fault:
     """Return a fault that attaches a PL/pgSQL row trigger to `table` when the test database creates that table.
 
-    The fault adds an event trigger to `template1`. The test database inherits it, and it creates the row trigger.
+    `timing` says when the row trigger fires, such as "BEFORE INSERT", and `body` is its code. The fault adds an event
+    trigger to `template1`. The test database inherits this event trigger, which creates the row trigger.
     """
     return database_fault(
         name,

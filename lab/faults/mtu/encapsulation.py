@@ -69,7 +69,10 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _divert(a: LabNode, b: LabNode, next_hop: str) -> tuple[Step, ...]:
-    """Return steps that route traffic from `a` to the pods of `b` via `next_hop`, ahead of the CNI's routing rules."""
+    """Return steps that route traffic from `a` to the pods of `b` via `next_hop`, ahead of the CNI's routing rules.
+
+    `next_hop` consists of the `ip route` arguments that follow the prefix.
+    """
     return (
         ip_add(node_location(a), "route", f"{b.block} {next_hop} table 99"),
         ip_add(node_location(a), "rule", f"preference 5 to {b.block} lookup 99"),

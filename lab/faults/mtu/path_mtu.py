@@ -118,7 +118,7 @@ def pod_mtu_unequal(region: LabRegion, step: Step, confirm: Confirm) -> Fault:
 
 
 def set_mtu(location: str, device: str, mtu: int, original: int) -> RunCommand:
-    """Return a step that changes the MTU of a device."""
+    """Return a step that sets the MTU of a device to `mtu`, and back to `original` on healing."""
     command = ("ip", "link", "set", "dev", device, "mtu")
     return RunCommand(location, (*command, str(mtu)), (*command, str(original)))
 

@@ -47,7 +47,7 @@ def policy_fault(
     database: bool = False,
     place: str = "",
 ) -> Fault:
-    """Return a fault of the policy layer."""
+    """Return a `Fault` with these attributes, whose root cause must be reported in the network policy layer."""
     return Fault(
         name=name,
         summary=summary,
@@ -186,13 +186,15 @@ def _one_pod_faults(lab: LabTopology, table: str) -> Iterator[Fault]:
 
 
 def undeclared_allow_rules(region: LabRegion, *, namespace: Step, address: Step, port: Step) -> Iterator[Fault]:
-    """Yield three faults that no sampled probe hits and only static analysis of the policy detects.
+    """Yield three faults that each make a network policy allow traffic that the plan does not declare.
+
+    No sampled probe hits this traffic, so only static analysis of the policy detects them.
 
     Args:
         region: the region whose policy is edited.
-        namespace: allows ingress from the namespace `default`.
-        address: allows egress to `UNDECLARED_CIDR`.
-        port: allows `UNDECLARED_PORT` between database pods.
+        namespace: the step that allows ingress from the namespace `default`.
+        address: the step that allows egress to `UNDECLARED_CIDR`.
+        port: the step that allows `UNDECLARED_PORT` between database pods.
     """
     for name, allowed, requirement, step in (
         ("namespace", "ingress from namespace default", "NET-POL-011", namespace),

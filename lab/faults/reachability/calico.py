@@ -12,7 +12,7 @@ from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the Service, egress and released pod IP faults of a Calico lab."""
+    """Yield Calico faults: ClusterIPs drop remote traffic, egress lacks SNAT, and unallocated pod IPs respond."""
     first, second, third = lab.regions
     yield Fault(
         name="remote-service-dead",

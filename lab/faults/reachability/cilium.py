@@ -10,7 +10,7 @@ from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the Service, egress and released pod IP faults of a Cilium lab."""
+    """Yield Cilium faults: a Service leads to another cluster, egress lacks SNAT, and unallocated pod IPs respond."""
     first, second, third = lab.regions
     queries = f"ip daddr {first.plan.dns_address} meta l4proto {{ tcp, udp }} th dport 53"
     yield Fault(
@@ -44,5 +44,5 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _dnat(match: str, target: object) -> str:
-    """Return a DNAT chain that precedes kube-proxy's."""
+    """Return an nftables chain that DNATs the packets that satisfy `match` to `target`, before kube-proxy's rules."""
     return chain("prerouting", f"{match} dnat ip to {target}", kind="nat", priority=-110)

@@ -235,7 +235,10 @@ def _shaping(lab: LabTopology) -> Iterator[Fault]:
 
 @dataclass(frozen=True)
 class SetConntrack:
-    """A fault step that sets conntrack sysctls at a location. `values` has (name after "nf_conntrack_", value)."""
+    """A fault step that sets conntrack sysctls at a location.
+
+    `values` are (name, value) pairs. Each name is that of a sysctl without its prefix "nf_conntrack_".
+    """
 
     location: str
     values: tuple[tuple[str, object], ...]

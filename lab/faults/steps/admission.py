@@ -30,7 +30,7 @@ def require_label(region: LabRegion, name: str) -> tuple[Step, ...]:
 
 
 def fail_webhook(region: LabRegion, name: str) -> tuple[Step, ...]:
-    """Return steps after which a webhook for pods, with `failurePolicy: Fail`, refuses connections."""
+    """Return steps that block new pods with an admission webhook that refuses connections (`failurePolicy: Fail`)."""
     webhook = {
         "name": f"{name}.lab.test",
         "clientConfig": {"url": f"https://127.0.0.1:{_WEBHOOK_PORT}/"},
@@ -43,7 +43,7 @@ def fail_webhook(region: LabRegion, name: str) -> tuple[Step, ...]:
 
 
 def hang_webhook(region: LabRegion, name: str) -> tuple[Step, ...]:
-    """Return steps after which a webhook for pods fails each request after its default timeout of 10 s."""
+    """Return steps that block new pods with an admission webhook that never responds (default timeout: 10 s)."""
     silence = NftFilter(node_location(region.nodes[0]), chain("input", f"tcp dport {_WEBHOOK_PORT} drop"))
     return (silence, *fail_webhook(region, name))
 

@@ -141,7 +141,10 @@ def reject_statement(prefix: object) -> str:
 
 
 def rejects_after_restart(node: LabNode, prefix: object) -> Confirm:
-    """Return a condition that bird.cfg is valid and rejects a prefix that is still in the FIB."""
+    """Return a condition that a node still has a route to `prefix`, but its valid bird.cfg rejects that route.
+
+    The route would thus be lost when BIRD restarts.
+    """
 
     def confirm(admin: LabAdmin) -> bool:
         is_valid = admin.run(node_location(node), in_node(node, "bird", "-p", "-c", BIRD_CONFIG), check=False).code == 0
@@ -162,7 +165,10 @@ def session_is_down(node: LabNode, peer: LabNode) -> Confirm:
 
 
 def edit_policy(region: LabRegion, **changes: Callable[[Rules], Rules]) -> EditObject:
-    """Return a step that edits the rules of the database's Calico policy. The keywords are `ingress` and `egress`."""
+    """Return a step that edits the rules of the database's Calico policy.
+
+    The keyword arguments `ingress` and `egress` are functions that map that list of rules to a new one.
+    """
 
     def change(policy: dict[str, Any]) -> dict[str, Any]:
         spec = json.loads(json.dumps(policy["spec"]))
@@ -226,7 +232,7 @@ def allow_port(source: LabRegion, target: LabRegion, protocol: str, port: int) -
 
 
 def port_rules(protocol: str, port: int) -> dict[str, Callable[[Rules], Rules]]:
-    """Return, by direction, the edits that allow an extra port between database pods."""
+    """Return functions that append a Calico rule to allow a port between database pods, by "ingress" and "egress"."""
     ingress = {"action": "Allow", "protocol": protocol, **_from({"selector": DATABASE}, port)}
     egress = {"action": "Allow", "protocol": protocol, "destination": {"selector": DATABASE, "ports": [port]}}
     return {"ingress": append_rules(ingress), "egress": append_rules(egress)}

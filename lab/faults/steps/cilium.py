@@ -116,7 +116,7 @@ class CleanUpIdentities:
     region: str
 
     def apply(self, admin: LabAdmin) -> frozenset[str]:
-        """Return the names of the existing identities."""
+        """Change nothing, and return the names of the existing CiliumIdentities, which `heal` keeps."""
         return self._names(admin)
 
     def heal(self, admin: LabAdmin, saved: frozenset[str]) -> None:
@@ -180,7 +180,10 @@ def tunnel_route(node: LabNode, target: LabNode) -> str:
 
 
 def edit_policy(region: LabRegion, **changes: RulesEdit) -> EditObject:
-    """Return a step that edits the rules of the database's Cilium policy. The keywords are `ingress` and `egress`."""
+    """Return a step that edits the rules of the database's Cilium policy.
+
+    The keyword arguments `ingress` and `egress` are functions that change that list of rules in place.
+    """
 
     def change(policy: dict[str, Any]) -> dict[str, Any]:
         spec = deepcopy(policy["spec"])
@@ -218,7 +221,7 @@ def without_port(index: int, port: int) -> RulesEdit:
 
 
 def with_any_protocol(index: int) -> RulesEdit:
-    """Return an edit that sets the protocol of a rule's ports to ANY."""
+    """Return an edit that sets the protocol of all ports of the Cilium policy rule at `index` to ANY."""
 
     def change(rules: Rules) -> None:
         for row in _ports(rules, index):
@@ -237,7 +240,7 @@ def without_rule(index: int) -> RulesEdit:
 
 
 def without_pod_labels(index: int) -> RulesEdit:
-    """Return an edit that reduces a rule's peer selector to cluster and namespace."""
+    """Return an edit that makes the Cilium policy rule at `index` select peers by cluster and namespace only."""
 
     def change(rules: Rules) -> None:
         peer = _peer(rules, index)
@@ -248,14 +251,14 @@ def without_pod_labels(index: int) -> RulesEdit:
 
 
 def excluding(index: int, key: str, *values: str) -> RulesEdit:
-    """Return an edit that adds a NotIn expression to a rule's peer selector."""
+    """Return an edit that adds "`key` NotIn `values`" to the peer selector of the Cilium policy rule at `index`."""
     return lambda rules: _peer(rules, index)["matchExpressions"].append(
         {"key": key, "operator": "NotIn", "values": list(values)}
     )
 
 
 def including(index: int, key: str, value: str) -> RulesEdit:
-    """Return an edit that adds a value to an In expression of a rule's peer selector."""
+    """Return an edit that adds `value` to the In expression for `key` in the peer selector of the rule at `index`."""
 
     def change(rules: Rules) -> None:
         next(row for row in _peer(rules, index)["matchExpressions"] if row["key"] == key)["values"].append(value)
@@ -291,7 +294,7 @@ def misspell_field(policy: dict[str, Any]) -> dict[str, Any]:
 
 
 def ruleset_has(region: LabRegion, text: str, *, present: bool = True) -> Confirm:
-    """Return a condition that `text` occurs, or does not occur, in the policy rules of a region's nodes."""
+    """Return a condition that the nftables policy rules of a region contain `text`, or lack it if not `present`."""
     return table_has(region, TABLE, text, present=present)
 
 
@@ -303,7 +306,8 @@ def ruleset_lacks(region: LabRegion, text: str) -> Confirm:
 def policy_lacks(region: LabRegion, section: str = "", text: str = "") -> Confirm:
     """Return a condition that no nftables rule compiled from the database's Cilium policy contains `text`.
 
-    `section` limits it to one of the policy's rule lists, such as "ingress"; "" means all.
+    `section` limits the search to one of the policy's rule lists, such as "ingress"; "" means all. With an empty
+    `text`, the condition is that there is no such nftables rule at all.
     """
     return rules_lack(region, TABLE, f"ccnp/{NAME}/{section}", text)
 
@@ -314,12 +318,15 @@ def ruleset_is_empty(region: LabRegion) -> Confirm:
 
 
 def rule_comment(section: str, index: int) -> str:
-    """Return the nftables comment that identifies a policy rule."""
+    """Return the nftables comment of rule `index` in a `section`, such as "ingress", of the database's policy."""
     return f'"ccnp/{NAME}/{section}/{index}"'
 
 
 def rule_has(region: LabRegion, section: str, index: int, text: str, *, present: bool = True) -> Confirm:
-    """Return a condition that a policy rule is programmed and that its nftables rules contain, or lack, `text`."""
+    """Return a condition that a rule of the database's Cilium policy is loaded into nftables and contains `text`.
+
+    The rule is number `index` in `section`, such as "ingress". If `present` is False, it must be loaded without `text`.
+    """
     mark = rule_comment(section, index)
 
     def confirm(admin: LabAdmin) -> bool:
@@ -341,7 +348,10 @@ def peer_is_unknown(region: LabRegion, remote: LabRegion) -> Confirm:
 
 
 def deny_port(region: LabRegion, selector: dict[str, Any], denied: LabRegion, port: int, **sections: Any) -> Create:
-    """Return a step that denies ingress from all pods of `denied` to a TCP port of the selected pods in `region`."""
+    """Return a step that creates a Cilium policy in `region` to deny a TCP port to all pods of the region `denied`.
+
+    The policy applies to ingress of the pods that `selector` matches. `sections` are further fields of its spec.
+    """
     peer = {
         "matchExpressions": [
             {"key": NAMESPACE_KEY, "operator": "Exists"},

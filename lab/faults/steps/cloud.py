@@ -43,7 +43,10 @@ class EditRouterChain:
 
 @dataclass(frozen=True)
 class ChangeVpcRoute:
-    """Point a VPC route at the peering with `via`, or delete it if `via` is None."""
+    """A fault step that redirects a region's VPC route to `destination` over the peering with the region `via`.
+
+    If `via` is None, the route is deleted.
+    """
 
     region: LabRegion
     destination: str

@@ -61,7 +61,7 @@ class RunSql:
         return region
 
     def heal(self, admin: LabAdmin, saved: str) -> None:
-        """Run the SQL of `revert`."""
+        """Run the SQL of `revert` in the region where `apply` ran (`saved`), or on the primary if `replicated`."""
         region = primary_region(admin) if self.replicated else saved
         run_sql(admin, region, *self.revert, database=self.database)
 
@@ -304,7 +304,10 @@ class FilterStandby:
     matches: tuple[str, ...]
 
     def apply(self, admin: LabAdmin) -> str:
-        """Drop the matching cross-region packets in a standby region's pod; return its location. Raises FaultError."""
+        """Drop the matching cross-region packets in a pod of a region with a standby. Raises FaultError.
+
+        Return the pod's location as "REGION/NAMESPACE/POD".
+        """
         standbys = standby_regions(admin)
         region = next((region.name for region in reversed(admin.plan.regions) if region.name in standbys), None)
         if region is None:
@@ -424,7 +427,10 @@ def database_fault(
     follows: Iterable[str] = (),
     layer: Layer | None = None,
 ) -> Fault:
-    """Return a fault that needs a running database. `layer` defaults to that of the requirement's area."""
+    """Return a `Fault` with these attributes that needs a running database.
+
+    `layer` is where the root cause must be reported. By default it follows from the prefix of the id `requirement`.
+    """
     layer = layer or _LAYERS[requirement.rpartition("-")[0]]
     return Fault(
         name=name,

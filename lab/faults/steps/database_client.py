@@ -122,7 +122,8 @@ def standby_regions(admin: LabAdmin) -> Sequence[str]:
 def has_failed_over(lost: str) -> Confirm:
     """Return a condition that the database has failed over from the region `lost`. It always holds on CockroachDB.
 
-    Patroni must have a leader, a synchronous standby and no member in `lost`, which takes Patroni's TTL after the loss.
+    Patroni must list a leader and a synchronous standby, and no member in `lost`. A lost member stays listed until
+    Patroni's TTL expires.
     """
 
     def confirm(admin: LabAdmin) -> bool:

@@ -35,7 +35,10 @@ def run_in_node(node: LabNode, inject: Sequence[str], revert: Sequence[str]) -> 
 
 
 def hang_process(node: LabNode, name: str, pod_uid: str = "") -> RunCommand:
-    """Return a step that suspends a program, such as "kubelet": in one pod, or wherever it runs on the node."""
+    """Return a step that suspends a node's processes called `name`, such as "kubelet", with SIGSTOP.
+
+    If `pod_uid` is given, only the processes in that pod are suspended.
+    """
     files = f"$(grep -lsx {name} /proc/[0-9]*/comm | sed s/comm/mountinfo/)"
     mount = f"/pods/{pod_uid}/containers/" if pod_uid else "/"  # only a container has its termination log mounted
     pids = f"$(grep -ls {mount} /dev/null {files} | cut -d / -f 3)"
@@ -50,7 +53,7 @@ class DeviceDown:
     device: str
 
     def apply(self, admin: LabAdmin) -> list[str]:
-        """Take the device down, and return the routes that neither the kernel nor BIRD would add again."""
+        """Take the device down, and return its previous routes except those from BIRD, which BIRD adds again itself."""
         routes = admin.run(self.location, ["ip", "route", "show", "dev", self.device]).out.splitlines()
         admin.run(self.location, ["ip", "link", "set", self.device, "down"])
         return [route for route in routes if "proto bird" not in route]
@@ -84,12 +87,15 @@ def node_is_not_ready(node: LabNode) -> Confirm:
 
 
 def ip_add(location: str, kind: str, arguments: str) -> RunCommand:
-    """Return a step that adds an "address", "neigh", "route" or "rule" with `ip`, and deletes it again."""
+    """Return a step that runs `ip KIND add ARGUMENTS`, and `ip KIND del ARGUMENTS` on healing.
+
+    `kind` is "address", "neigh", "route" or "rule".
+    """
     return RunCommand(location, ("ip", kind, "add", *arguments.split()), ("ip", kind, "del", *arguments.split()))
 
 
 def add_link(node: LabNode, name: str, arguments: str) -> RunCommand:
-    """Return a step that adds a network device to a node. Deleting it also deletes its routes."""
+    """Return a step that runs `ip link add NAME ARGUMENTS` on a node. Healing deletes the device and its routes."""
     return RunCommand(node_location(node), ("ip", "link", "add", name, *arguments.split()), ("ip", "link", "del", name))
 
 
@@ -120,7 +126,7 @@ def route_exists(node: LabNode, prefix: object) -> Confirm:
 
 
 def command_succeeds(location: str, argv: Sequence[str], *, succeeds: bool = True) -> Confirm:
-    """Return a condition that a command exits, or does not exit, with 0."""
+    """Return a condition that a command exits with 0, or with another code if `succeeds` is False."""
     return lambda admin: (admin.run(location, argv, check=False).code == 0) is succeeds
 
 
@@ -130,7 +136,7 @@ def prints(location: str, argv: Sequence[str], text: str) -> Confirm:
 
 
 def pings(node: LabNode, address: object, *options: str, succeeds: bool = True) -> Confirm:
-    """Return a condition that a node gets, or does not get, an echo reply within a second."""
+    """Return a condition that a node's ping to `address` gets a reply within 1 s, or none if `succeeds` is False."""
     argv = ("ping", "-c", "1", "-W", "1", *options, str(address))
     return command_succeeds(node_location(node), argv, succeeds=succeeds)
 
@@ -142,7 +148,10 @@ def cannot_connect(node: LabNode, address: IPv4Address, port: int) -> Confirm:
 
 
 def chain(hook: str, rules: str, *, kind: str = "filter", priority: int = -10) -> str:
-    """Return an nftables base chain. By default it precedes those of kube-proxy and the CNI."""
+    """Return the text of an nftables base chain with `rules` on a netfilter `hook`, such as "forward".
+
+    With the default `priority`, it precedes the chains of kube-proxy and the CNI.
+    """
     return f"  chain {hook} {{ type {kind} hook {hook} priority {priority}; {rules}; }}\n"
 
 
@@ -214,7 +223,7 @@ def start_process(admin: LabAdmin, location: str, argv: Sequence[str]) -> str:
 
 
 def stop_process(admin: LabAdmin, pid: str) -> None:
-    """Send SIGTERM to the process group of `start_process`, and wait until its leader has exited."""
+    """Send SIGTERM to the process group of `pid`, which `start_process` returned, and wait until `pid` has exited."""
     admin.run(INTERNET, ["sh", "-c", f"kill -TERM -{pid}; while grep -qs . /proc/{pid}/cmdline; do sleep 0.05; done"])
 
 

@@ -21,7 +21,10 @@ CNI_AGENTS = {
 
 
 def field_equals(region: str, path: str, keys: Sequence[str], value: object) -> Confirm:
-    """Return a condition that the field at the key path `keys` equals `value`. A missing field equals None."""
+    """Return a condition that a field of the Kubernetes object at the API path `path` equals `value`.
+
+    `keys` lead to the field, such as ("status", "phase"). A missing field equals None.
+    """
 
     def confirm(admin: LabAdmin) -> bool:
         current: Any = admin.get(region, path)
@@ -33,7 +36,7 @@ def field_equals(region: str, path: str, keys: Sequence[str], value: object) -> 
 
 
 def all_of(*confirms: Confirm) -> Confirm:
-    """Return a condition that all conditions hold."""
+    """Return a condition that holds if every condition in `confirms` holds."""
     return lambda admin: all(confirm(admin) for confirm in confirms)
 
 
@@ -179,7 +182,7 @@ FREE_MILLICORES = 300
 
 @dataclass(frozen=True)
 class FillCpu:
-    """Request all of a node's free CPU but `FREE_MILLICORES`, with a pod named like the node."""
+    """A fault step that creates a pod, named after the node, to reserve all its free CPU except `FREE_MILLICORES`."""
 
     node: LabNode
 

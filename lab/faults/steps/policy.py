@@ -28,14 +28,15 @@ def region_ruleset(admin: LabAdmin, region: LabRegion, table: str) -> str:
 
 
 def table_has(region: LabRegion, table: str, text: str, *, present: bool = True) -> Confirm:
-    """Return a condition that `text` occurs, or does not occur, in an nftables table of a region's nodes."""
+    """Return a condition that an nftables table contains `text` on some node of a region; on none if not `present`."""
     return lambda admin: (text in region_ruleset(admin, region, table)) is present
 
 
 def rules_lack(region: LabRegion, table: str, comment: str, text: str = "") -> Confirm:
-    """Return a condition that no nftables rule in a region has both the comment prefix `comment` and `text`.
+    """Return a condition that, in a region's nftables `table`, no rule of a given policy contains `text`.
 
-    The prefix singles out one policy: in a lab with other teams' workloads, the table also has their policies' rules.
+    The policy's rules are those whose comment starts with `comment`. In a lab with other teams' workloads, the table
+    also has their policies' rules. With an empty `text`, the condition is that the policy has no rules.
     """
 
     def confirm(admin: LabAdmin) -> bool:
@@ -140,7 +141,10 @@ class PodInterface:
 
 @dataclass(frozen=True)
 class OnDatabasePod:
-    """Apply a step that depends on where a region's first database pod is attached."""
+    """A fault step that builds and applies another step, given the node, veth and IP of a region's database pod.
+
+    The region's first database pod is used.
+    """
 
     region: LabRegion
     step: Callable[[PodInterface], Step]

@@ -9,14 +9,17 @@ from meshproof.lab.topology import ADMIN_ADDRESS, API_SERVER_PORT, LabRegion
 
 
 def cut_off(region: LabRegion) -> NftFilter:
-    """Return a step that silently drops all packets to and from a region, also the runner's. Its nodes keep running."""
+    """Return a step that silently drops all packets to and from a region, even meshproof's. Its nodes keep running."""
     inside = region.plan.node_cidr
     rules = f"ip saddr {inside} ip daddr {inside} accept; counter drop"
     return NftFilter(f"{region.name}/vpc", chain("forward", rules))
 
 
 def block_api_server(region: LabRegion, *, refuse: bool = False) -> NftFilter:
-    """Return a step that drops or refuses only the runner's connections to a region's API server."""
+    """Return a step that blocks meshproof's connections to a region's API server, but not those of nodes and pods.
+
+    The packets are dropped, or answered with a TCP reset if `refuse` is set.
+    """
     action = "reject with tcp reset" if refuse else "drop"
     rule = f"ip saddr {ADMIN_ADDRESS} tcp dport {API_SERVER_PORT} counter {action}"
     return NftFilter(node_location(region.nodes[0]), chain("input", rule))

@@ -30,16 +30,16 @@ class Tunnel:
 
     @property
     def nft_match(self) -> str:
-        """The nftables match for outer packets."""
+        """The nftables expression that matches this tunnel's encapsulated packets by their outer header."""
         return f"udp dport {self.port}" if self.port else f"ip protocol {self.protocol}"
 
     @property
     def selector(self) -> str:
-        """The `ip rule` selector for outer packets."""
+        """The `ip rule` selector that matches this tunnel's encapsulated packets by their outer header."""
         return f"ipproto {self.protocol}" + (f" dport {self.port}" if self.port else "")
 
     def selector_to(self, target: LabRegion) -> str:
-        """Return the `ip rule` selector for outer packets to a region's nodes."""
+        """Return the `ip rule` selector that matches this tunnel's encapsulated packets to the nodes of `target`."""
         return f"to {target.plan.node_cidr} {self.selector}"
 
 

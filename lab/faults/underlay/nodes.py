@@ -32,7 +32,7 @@ $program" "$@"
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults on and between a lab's nodes."""
+    """Yield faults in the node network and the nodes: blocked traffic, no IP forwarding after a reboot, clock skew."""
     first, second, third = lab.regions
     control_plane, a, b, c = first.nodes[0], first.nodes[-1], second.nodes[-1], third.nodes[-1]
     yield Fault(

@@ -70,7 +70,10 @@ _REQUIRED_TRAFFIC = (
 
 
 def _narrowed_rules(lab: LabTopology) -> dict[str, EditRouterChain]:
-    """Return the steps that block required traffic on AWS by narrowing or deleting an allow rule, by traffic name."""
+    """Return steps that each block required traffic on AWS by narrowing or deleting a security group's allow rule.
+
+    The key names the blocked traffic, such as "ping" or "tunnel".
+    """
     first, second, third = lab.regions
     edits = {
         "ping": (third, without_rule("ping")),
@@ -83,7 +86,10 @@ def _narrowed_rules(lab: LabTopology) -> dict[str, EditRouterChain]:
 
 
 def _deny_rules(lab: LabTopology) -> dict[str, EditRouterChain]:
-    """Return the steps that block required traffic on Azure by adding a deny rule, by traffic name."""
+    """Return steps that each block required traffic on Azure by adding a deny rule to a security group.
+
+    The key names the blocked traffic, such as "ping" or "tunnel".
+    """
     first, second, third = lab.regions
     vnets = tuple(region.plan.network for region in lab.regions if region.plan.network)
     workers = tuple(IPv4Network(node.address) for node in first.nodes[1:])

@@ -59,7 +59,7 @@ def namespace_of(address: str) -> Path:
 
 
 def device_of(address: str) -> str:
-    """Return the router's end of a pod's veth."""
+    """Return the name of the router's veth interface to the pod with this address."""
     return f"v{address}"
 
 

@@ -93,7 +93,7 @@ def corefile(region: Region, kubeconfig: str = "") -> str:
 
 
 def running_status(spec: KubeObject, address: str, node_address: str, since: str = _CREATED) -> KubeObject:
-    """Return the status of a pod that has been ready `since` that time."""
+    """Return the `status` of a pod that has been running and ready since the timestamp `since`."""
     conditions = ("PodScheduled", "Initialized", "PodReadyToStartContainers", "ContainersReady", "Ready")
     containers = [
         {

@@ -39,9 +39,10 @@ STATES = ("healthy", "broken")
 
 
 def record(name: str, folders: dict[str, Path], options: argparse.Namespace) -> None:
-    """Record a lab's API responses in each state of `folders`, and heal it.
+    """Run the suites on the lab `name`, and record its API responses once for each {state: output folder}.
 
-    The states are "healthy" and "broken". Raises FaultError if the lab does not reach one of them.
+    The states are "healthy" and "broken", for which faults are planted. A lab given with --lab is healed afterwards.
+    Raises FaultError if the lab does not reach one of the states.
     """
     topology = LabAccess(find_lab(name)).topology
     known = {fault.name: fault for fault in supported_faults(topology)}
@@ -90,7 +91,7 @@ def _sweep(job: tuple[Path, str], sample: int | None) -> dict[str, Any]:
 
 
 def _jobs(root: Path, options: argparse.Namespace) -> list[tuple[Path, str]]:
-    """Create the missing recordings and return the (recording directory, family) pairs to sweep."""
+    """Create the missing recordings, and return (recording directory, kind of facts) for each sweep to run."""
     jobs = []
     for profile in [find_lab(options.lab).state.profile] if options.lab else options.profile or MESH_PROFILES:
         folders = {state: root / f"{profile}-{state}" for state in STATES if options.state in (None, state)}

@@ -45,7 +45,10 @@ def _operations_fail(response: Any) -> Any:
 
 
 def _command_fails(name: str, response: Any) -> Any:
-    """Fail one of the commands that `meshproof.probes.observers.cilium.api` batches into one exec."""
+    """Return an exec response, edited so that the command `name` in it has failed with exit code 1.
+
+    `meshproof.probes.observers.cilium.api` batches several named commands into one exec.
+    """
     if isinstance(response, Exception):
         return response
     pattern = rf"(?s)(\x1e{re.escape(name)}\n).*?\n\x1e=[^\x1e]*".encode()

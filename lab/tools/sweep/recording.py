@@ -56,7 +56,10 @@ class SweepRecording:
                 return error
 
     def record(self, family: str, clusters: Clusters) -> Any:
-        """Observe a fact family and return its facts; record its requests, and those made only after one fails."""
+        """Gather and return one kind of facts (`family`), and record the responses to its requests.
+
+        Each request is then failed in turn, to record also the requests that are sent only after a failure.
+        """
         first = SweepTransport({}, self.run_id, "all")
         facts = self.observe(family, clusters, first)
         if isinstance(facts, Exception):

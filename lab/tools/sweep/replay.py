@@ -92,7 +92,10 @@ def _baseline(recording: SweepRecording) -> dict[Check, ReplayedVerdict]:
 
 
 def sweep(recording: SweepRecording, family: str, sample: int | None = None) -> SweepResult:
-    """Fail each request of a family in turn, and evaluate again the checks that read it."""
+    """Fail in turn each request that gathers one kind of facts (`family`); return the forbidden verdict changes.
+
+    After each failure, the checks that read those facts are evaluated again; see `is_flip`.
+    """
     plan, result = recording.fleet.plan, SweepResult()
     baseline = {check: baseline for check, baseline in _baseline(recording).items() if family in baseline.families}
     recent = deque([(recording.facts[family], baseline)], maxlen=4)
@@ -113,9 +116,10 @@ def sweep(recording: SweepRecording, family: str, sample: int | None = None) -> 
 def _observations(
     recording: SweepRecording, family: str, result: SweepResult, sample: int | None
 ) -> Iterator[tuple[InjectionPoint | None, Any]]:
-    """Replay a family's observer, and yield (injected failure, facts): first with None, then for each failure.
+    """Gather one kind of facts again with each request failed in turn, and yield (injected failure, facts).
 
-    The counts of requests and of injected failures in `result` are updated.
+    A replay first yields (None, the facts without a failure). Facts that use streams cannot be replayed, so their
+    recorded results are yielded. The counts of requests and of injected failures in `result` are updated.
     """
     if live := recording.live.get(family):
         result.requests, result.points = len({point.request for point in live}), len(live)

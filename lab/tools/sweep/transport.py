@@ -91,7 +91,10 @@ class SweepTransport:
 
     @contextmanager
     def installed(self) -> Iterator[None]:
-        """Intercept all requests of this process. Replays do not sleep, and use no threads unless they send."""
+        """Route all API and exec requests of this process through this transport for the duration of the block.
+
+        During a replay, sleeps are skipped, and no threads are used unless requests are really sent.
+        """
         _TASK.set(((self.seed,), Counter()))
         with pytest.MonkeyPatch.context() as patch:
             for owner, name, wrapper in (
@@ -191,7 +194,7 @@ def _command(target: str, command: list[str], stdin: bytes = b"", **_: Any) -> R
 
 
 def _callers() -> Iterator[str]:
-    """Names of the functions of `probes` and `kube` on the stack of the current task, innermost first."""
+    """Yield the names of the functions of `probes` and `kube` on the current task's stack, innermost first."""
     frame: Any = sys._getframe()
     while frame and frame.f_code is not _run_inline.__code__:
         if frame.f_globals.get("__name__", "").startswith(("meshproof.probes.", "meshproof.kube.")):

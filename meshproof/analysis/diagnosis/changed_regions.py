@@ -82,7 +82,7 @@ class MeshExtent:
         return {region.name for region in self.plan.regions} - {cluster.region for cluster in self.unreachable}
 
     def _in_every_cluster[T: Hashable](self, values: Iterable[tuple[str, T]]) -> set[T]:
-        """Return the values that every reachable cluster has, given (region, value). At least two must have them."""
+        """Return the values that occur for every reachable region in (region, value) pairs, and for at least two."""
         holders = grouped((value, region) for region, value in values)
         return {value for value, regions in holders.items() if 1 < len(set(regions)) >= len(self._reachable)}
 
@@ -127,7 +127,7 @@ class MeshExtent:
         return frozenset(cidr for cidr in self._in_every_cluster(accepted) if not overlaps(planned, cidr))
 
     def _may_have_members(self, region: str) -> bool:
-        """Return whether the database may have a member in a region: any that is not in another planned region.
+        """Return whether a database node may be in a region: some node is not known to be in another planned region.
 
         A dead member has no region once it has left gossip, and a locality may have another name for the region.
         """

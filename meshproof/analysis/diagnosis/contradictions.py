@@ -149,7 +149,10 @@ def _traffic_without_control_plane(subject: str, control: _ControlState, results
 
 
 def _describe_loss(local: RegionPlan, remote_region: RegionPlan, results: _ProbeResults) -> str:
-    """Describe total loss for the direction, a node pair or a protocol; "" if there is none."""
+    """Describe which pod probes from `local` to `remote_region` all failed; "" if no such group exists.
+
+    The group is all probes or, failing that, those of some node pairs, or those of some protocols.
+    """
     if not results.passed:
         return f"no pod in {local.name} can reach a pod in {remote_region.name}: 0/{results.probed} probes passed"
     if pairs := results.failed_pairs:

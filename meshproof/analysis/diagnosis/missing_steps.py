@@ -56,7 +56,11 @@ class InferredStep:
 
 
 def with_inferred_step(requirement: str, located: LocatedFinding, steps: Iterable[InferredStep]) -> LocatedFinding:
-    """Return the finding with the first of `steps` that explains it as its cause, unless its cause is known."""
+    """Return a finding with a likely missing set-up step added as its cause and advice.
+
+    The step is the first of `steps` that covers `requirement` and all the finding's region pairs. The finding is
+    returned unchanged if there is no such step, or if its cause is already known.
+    """
     finding, location = located.finding, located.location
     if finding.setting or finding.state or isinstance(finding.advice, Fix):
         return located
@@ -163,7 +167,10 @@ class RegionTraffic:
         return InferredStep(SetupStep.POD_FIREWALL, _pairs(blocked), (_PODS,), cause, check)
 
     def _connect(self, pairs: Collection[Pair], cidrs: str) -> str:
-        """Return advice to check the peering and routes of region pairs. `cidrs` names an attribute of a region."""
+        """Return advice to check the peering of region pairs, and the routes to each region's CIDRs.
+
+        `cidrs` is the name of the `RegionPlan` attribute that holds those CIDRs.
+        """
         links = [(a, b) for a, b in combinations(self.plan.regions, 2) if {a.name, b.name} in pairs]
         regions = dict.fromkeys(region for link in links for region in link)
         peerings = format_list(f"{a.name} with {b.name}" for a, b in links)

@@ -73,12 +73,12 @@ class Extent:
         return len(self.ends) == 2 and not self.is_remote_path
 
     def shares_traffic(self, other: Extent) -> bool:
-        """Return whether both extents can concern one protocol and port."""
+        """Return whether two findings may concern the same protocol and port; True if either names no traffic."""
         pairs = list(product(self.traffic, other.traffic))
         return not pairs or any(own.overlaps(theirs) for own, theirs in pairs)
 
     def shares_path(self, other: Extent) -> bool:
-        """Return whether both extents can concern one node, or one pair of nodes.
+        """Return whether two findings may concern the same node or pair of nodes; True if either names no place.
 
         Probes are sampled, so two paths between the same regions also overlap if only one node is the same.
         """
@@ -95,9 +95,9 @@ class Extent:
 
 
 def merge_extents(extents: Iterable[Extent]) -> frozenset[Extent]:
-    """Join the extents that differ only in their nodes, so that their number does not grow with the clusters.
+    """Merge the finding locations (`Extent`) that differ only in their nodes, so that large clusters add no more.
 
-    A joined extent overlaps the same extents as its parts, because one common node is enough for `Extent.shares_path`.
+    A merged extent overlaps the same extents as its parts, because one common node is enough for `Extent.shares_path`.
     """
 
     def shape(extent: Extent) -> tuple[object, ...]:
@@ -170,7 +170,7 @@ class Topology:
         )
 
     def single_nodes(self, location: Location) -> frozenset[Place]:
-        """Return the node at each end of a finding's location, for the ends that are confined to one node."""
+        """Return the source node and the target node of a finding's location, each only if it is a single node."""
         ends = (self._ends(places) for places in (location.places, location.targets))
         single = (regions[0] for regions in ends if len(regions) == 1 and len(regions[0].nodes) == 1)
         return frozenset(Place(end.region, node) for end in single for node in end.nodes)
@@ -222,7 +222,10 @@ class Topology:
 
 
 def _combine_ends(near: list[End], far: list[End]) -> list[tuple[End, ...]]:
-    """Return the ends of each extent: pairs if both sides are known, single ends if one is, and otherwise no ends."""
+    """Return each (source, target) pair from the `near` and `far` ends of a finding's paths.
+
+    If one list is empty, return a 1-tuple for each end in the other. If both are, return `[()]`.
+    """
     if near and far:
         return list(product(near, far))
     if near or far:

@@ -90,7 +90,8 @@ def cross_region_probes(
 ) -> Iterator[tuple[ProbeEndpoint, ProbeEndpoint, ProbeProtocol, bool]]:
     """Yield (source, target, protocol, passed) for each conclusive cross-region probe between pods or hosts.
 
-    Endpoints that failed their loopback control are excluded, which distinguishes a node failure from a path failure.
+    `on_host` selects the hosts. Endpoints that failed their loopback self-check are excluded, which distinguishes a
+    node failure from a path failure.
     """
     healthy = _healthy_endpoints(matrix)
     endpoints = [endpoint if index in healthy else None for index, endpoint in enumerate(matrix.endpoints)]
@@ -105,6 +106,6 @@ def cross_region_probes(
 
 
 def _healthy_endpoints(matrix: ReachabilityMatrix) -> set[int]:
-    """Return the indexes of the endpoints whose agent ran and passed its loopback control."""
+    """Return the indexes in `matrix.endpoints` of those whose probe agent ran and passed its loopback self-check."""
     running = [agent for agent in matrix.agents if not agent.error]
     return {agent.endpoint for agent in running if agent.loopback_ok}

@@ -112,7 +112,7 @@ class Violation:
 
     @property
     def is_advisory(self) -> bool:
-        """Whether none of the violation's findings fails the default gate."""
+        """Whether the violation has only advisory findings, which by default do not make the run fail."""
         return bool(self.findings) and all(located.finding.status.is_advisory for located in self.findings)
 
     @property
@@ -158,14 +158,19 @@ class RootCause:
 
 @dataclass(frozen=True)
 class Link:
-    """Whether one violation explains another, and the rule that decided it as a clause that can follow "because"."""
+    """The answer to whether one violation explains another.
+
+    Attributes:
+        holds: True if it does.
+        reason: the rule that decided, worded as a clause that can follow "because".
+    """
 
     holds: bool
     reason: str
 
 
 def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
-    """Return one root cause per independent fault, the one to fix first in front. Input order breaks remaining ties."""
+    """Return one root cause per independent fault, in the order in which to fix them. Ties keep the input order."""
     causes = {fault: set(_causes(fault, violated)) for fault in violated}
     unexplained = [fault for fault in violated if not causes[fault]]
     # Direct links ignore the layers, so they can form a cycle, to which no other violation leads.
@@ -207,7 +212,10 @@ def _is_recommendation(requirement: Requirement) -> bool:
 
 
 def find_causes(effect: Violation, violated: Sequence[Violation]) -> tuple[str, ...]:
-    """Return the ids of the violations that can explain a violated or inconclusive requirement, lowest layer first."""
+    """Return the requirement ids of the violations in `violated` that can explain `effect`, lowest layer first.
+
+    `effect` stands for a violated or an inconclusive requirement.
+    """
     causes = _causes(effect, violated)
     behind = [first for cause in causes if cause.is_down for first in _causes(cause, violated)]
     return _ids(sorted([*behind, *causes], key=lambda other: other.layer_index))
@@ -267,7 +275,10 @@ def _follows_from_network(pod: Violation, violated: Sequence[Violation]) -> bool
 
 
 def _is_independent(fault: Violation, pod: Violation) -> bool:
-    """Return whether the violation `fault` would also occur if the unready pod of the violation `pod` were Ready."""
+    """Return whether the violation `fault` stands on its own, rather than resulting from an unready pod.
+
+    `pod` is the violation that reports that pod.
+    """
     if not _link(pod, fault).holds:
         return True
     if fault.is_down:
@@ -348,7 +359,11 @@ def _join(parts: Sequence[Violation]) -> Violation:
 
 
 def _split_by_cause(parts: list[Violation], candidates: Sequence[Violation]) -> Collection[list[Violation]]:
-    """Separate the failed paths or sessions that one of the `candidates` explains from those that none explains."""
+    """Split one requirement's failed paths or sessions into those that a violation explains and the rest.
+
+    `candidates` are the possible causes. Return the non-empty groups. The `parts` stay in one group if they are not
+    about paths or sessions, or if they name a setting as their root cause.
+    """
     requirement = parts[0].requirement
     if parts[0].setting or not (requirement.per_path or requirement.layer is Layer.SESSION):
         return [parts]
@@ -376,7 +391,10 @@ def _split_by_hop(parts: list[Violation]) -> list[list[Violation]]:
 
 
 def _add_to_faults(traced: Violation, faults: list[list[Violation]]) -> list[list[Violation]]:
-    """Add a violation to groups of violations, merging all groups whose packet loss may be the same as its own."""
+    """Return the groups in `faults` with the violation `traced` added. Each group holds the violations of one fault.
+
+    `traced` and all groups whose packet loss may be the same as its own are merged into one group.
+    """
     separate: list[list[Violation]] = []
     merged: list[Violation] = []
     for fault in faults:
@@ -403,7 +421,10 @@ def _ids(violations: Sequence[Violation]) -> tuple[str, ...]:
 
 
 def _violations_of_same_fault(first: Violation, unexplained: Sequence[Violation]) -> set[Violation]:
-    """Return `first` and the violations that may show the same fault, as a missing peering and a failed ping do."""
+    """Return `first` and the violations in `unexplained` that may show the same fault, directly or transitively.
+
+    For example, a missing peering and a failed ping can show one fault.
+    """
     found = {first}
     pending = [first]
     while pending:
@@ -440,7 +461,11 @@ def _have_different_settings(one: Violation, other: Violation) -> bool:
 
 
 def _is_beyond_objects(named: Violation, other: Violation) -> bool:
-    """Return whether a finding of `other` lies wholly outside the clusters in which `named` blames an API object."""
+    """Return whether `other` also occurs in clusters where the API objects that `named` blames cannot explain it.
+
+    That is so if a finding of `other` concerns none of those objects' clusters. The result is False if `named` blames
+    no object, or has a setting as its root cause.
+    """
     regions = {located.finding.setting.region for located in named.findings if located.finding.setting}
     if not regions or named.setting:
         return False
@@ -456,7 +481,11 @@ def _are_related(a: Requirement, b: Requirement) -> bool:
 
 
 def _causes(effect: Violation, violated: Sequence[Violation]) -> dict[Violation, str]:
-    """Return the violations that explain `effect`, with reasons. An `effect` not in `violated` is inconclusive."""
+    """Return {violation: reason} for the violations in `violated` that explain `effect`.
+
+    An `effect` that is not in `violated` stands for an inconclusive requirement. Its causes are the violations that
+    prevented its measurement.
+    """
     if effect not in violated:
         obstacles = [other for other in violated if _prevents_verdict(other, effect)]
         return dict.fromkeys(obstacles, "it prevents the measurement")
@@ -488,7 +517,10 @@ def _link(cause: Violation, effect: Violation) -> Link:
 
 
 def _link_of_isolated_node(cause: Violation, effect: Violation) -> Link | None:
-    """Decide whether `cause` explains `effect` if either is about an isolated node; None if that does not decide."""
+    """Decide whether `cause` explains `effect` by the rules for a node that is cut off; None if no rule applies.
+
+    Such a node's paths fail both within its cluster and to other clusters (`Violation.isolated`).
+    """
     if effect.isolated and effect.isolated not in cause.nodes and len(cause.regions) > 1 and not cause.from_object:
         return Link(False, "a fault between regions does not cut a node off from its own cluster")
     if not (cause.isolated and cause.isolates_mesh_api and effect.step) or effect.isolated:
@@ -499,7 +531,7 @@ def _link_of_isolated_node(cause: Violation, effect: Violation) -> Link | None:
 
 
 def _link_on_path(cause: Violation, effect: Violation) -> Link:
-    """Decide whether `cause` explains `effect`, where neither is about something that is down."""
+    """Decide whether `cause` explains `effect`, for violations that report no region, node or workload as down."""
     if not _may_affect(cause, effect):
         return Link(False, "they concern other paths or traffic, or the cause's finding rules the effect out")
     if cause.requirement is effect.requirement:
@@ -559,8 +591,8 @@ def _may_miss_updates(effect: Violation) -> bool:
 def _shared_node(remote: Violation, other: Violation) -> Place | None:
     """Return the one node that all findings of both violations share, or None.
 
-    `remote` must be a violation of cross-cluster paths. Only those single out a node even in a cluster of two nodes,
-    so `remote` is taken as the cause.
+    The result is also None unless `remote` is a violation of cross-cluster paths. Only such paths identify the faulty
+    node even in a cluster of two nodes, so callers treat `remote` as the cause.
     """
     if not (remote.requirement.per_path and all(extent.is_remote_path for extent in remote.extents)):
         return None
@@ -633,7 +665,7 @@ def _link_from_down(down: Violation, effect: Violation) -> Link:
 
 
 def _fails_although_allowed(effect: Violation) -> bool:
-    """Return whether a violation is of declared flows that no policy is known to deny."""
+    """Return whether a violation reports that required connections fail, although no policy is known to deny them."""
     requirement = effect.requirement
     return requirement.layer is Layer.POLICY and requirement.affects_service and effect.layer is None
 
@@ -654,7 +686,7 @@ def _hides_new_pods(cause: Violation, effect: Violation) -> bool:
 
 
 def _is_evidence_of_harm(failure: Violation, advisory: Violation) -> bool:
-    """Return whether the violation `failure` can be the harm of which `advisory` warns.
+    """Return whether the violation `failure` can be the damage that the violation `advisory` only warns about.
 
     It can if its layer is DNS or lower, or if the catalogue lists it as a direct effect of the advisory's requirement.
     """
@@ -714,7 +746,10 @@ def _measured_pods(requirement: Requirement) -> Pods:
 
 
 def _is_on_path(cause: Violation, fault: Extent, effect: Violation, found: Extent) -> bool:
-    """Return whether `found`, an extent of `effect`, can pass through `fault`, an extent of `cause`."""
+    """Return whether the traffic of a finding of `effect` can pass through the place of a finding of `cause`.
+
+    `found` is the nodes or path of the finding of `effect`, and `fault` is that of the finding of `cause`.
+    """
     session = _LAYER_INDEX[Layer.SESSION]
     # Sessions between regions and paths within one do not depend on each other. A missing route can affect both.
     is_remote_fault_on_local_path = fault.is_remote_path and found.is_local_path
@@ -732,7 +767,7 @@ def _is_on_path(cause: Violation, fault: Extent, effect: Violation, found: Exten
 
 
 def _affects_traffic(cause: Violation, fault: Extent, traffic: tuple[Traffic, ...]) -> bool:
-    """Return whether `fault`, an extent of `cause`, can affect `traffic`.
+    """Return whether the finding of `cause` at `fault` can affect the protocols and ports in `traffic`.
 
     A fault below the NAT layer that names no traffic affects all ports. It does not explain the failure of one port
     while other ports work.

@@ -43,7 +43,7 @@ class TracedLoss:
         return requirement.end_to_end and names_both_nodes and names_port
 
     def is_on(self, extent: Extent) -> bool:
-        """Return whether a finding's extent covers the lost flow: its traffic, and its path or one of its nodes."""
+        """Return whether the lost flow matches a finding's protocol and port, and its path or nodes (`extent`)."""
         traffic = () if self.all_traffic else (Traffic(self.flow.protocol.name, self.flow.port),)
         if not extent.shares_traffic(Extent(traffic=traffic)):
             return False
@@ -95,9 +95,9 @@ def traced_losses(traces: Iterable[Trace]) -> list[TracedLoss]:
 
 
 def _loses_all_traffic(trace: Trace) -> bool:
-    """Return whether no TTL probe of any protocol got an answer from the target pod.
+    """Return whether the target pod answered none of the sender's TTL probes, in any protocol; False if unknown.
 
-    This is known only if the target is a probe pod, because another pod may not answer the control probes at all.
+    This is known only if the target is a probe pod, because another pod may not answer traffic outside the traced flow.
     """
     if trace.ttl is None or trace.ttl.arrived is None:
         return False

@@ -212,7 +212,10 @@ def forwards_of(block: ServerBlock) -> tuple[Forward, ...]:
 
 
 def zone_forwards(corefile: Corefile) -> Iterator[ZoneForward]:
-    """Yield each `forward` once per address of its server block, with the zone that both of them cover."""
+    """Yield a `ZoneForward` for each pair of a `forward` directive and an address of its server block.
+
+    The zone is the address's zone if the directive covers all of it, and otherwise the directive's own.
+    """
     for block in corefile.blocks:
         for forward in forwards_of(block):
             for address in block.addresses:
@@ -288,7 +291,10 @@ def falls_through(directive: Directive, name: str) -> bool:
 
 
 def max_cache_seconds(block: ServerBlock, ttl: int, name: str, kind: str = "success") -> int:
-    """Return the maximum seconds for which a block's cache serves a "success" or a "denial" with the given TTL."""
+    """Return the maximum seconds for which a server block's cache serves a response for `name`; 0 if not cached.
+
+    `ttl` is the response's TTL in seconds. `kind` is "success", or "denial" for a negative response.
+    """
     cache = block.first("cache")
     if cache is None or not _is_cached(cache, name, kind):
         return 0
@@ -302,9 +308,9 @@ def max_cache_seconds(block: ServerBlock, ttl: int, name: str, kind: str = "succ
 
 
 def kept_ttl(block: ServerBlock, seconds: int) -> int:
-    """Return the TTL that a response has when the block's cache serves it for the last time, after `seconds`.
+    """Return the TTL in seconds that a cached response still has when the block's cache last serves it.
 
-    That is 0, unless the cache has the option `keepttl`.
+    `seconds` is how long the cache serves the response. The result is 0 unless the cache has the option `keepttl`.
     """
     cache = block.first("cache")
     return seconds - _stale_seconds(cache) if cache and cache.option("keepttl") else 0

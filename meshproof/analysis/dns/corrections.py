@@ -58,9 +58,10 @@ def check_node_port(plan: Plan, owner: str, port: int) -> str:
 
 
 def forwarding_advice(plan: Plan, dns: Dns, client: str, owners: Collection[str]) -> Advice:
-    """Return the advice for a cluster that provably forwards the zones of `owners` wrongly, or not at all.
+    """Return advice on how the region `client` should forward the DNS zones of the regions `owners`.
 
-    The fix has no commands unless they correct all of these zones, in files that no controller overwrites.
+    Call it if `client` provably forwards these zones wrongly, or not at all. The advice has commands only if they
+    correct all of these zones, in files that no controller overwrites.
     """
     zones = {owner: _zone_to_forward(plan, dns, client, owner) for owner in owners}
     upstreams = {owner: format_list(upstreams_of(plan, dns, owner), limit=MAX_UPSTREAMS) for owner in owners}
@@ -98,7 +99,7 @@ def _create_service(plan: Plan, dns: Dns, owner: str) -> Kubectl:
 
 
 def _zone_to_forward(plan: Plan, dns: Dns, client: str, owner: str) -> str:
-    """Return the zone that `client` must forward to `owner`; "" if the facts do not show which one is right."""
+    """Return the DNS zone that the region `client` must forward to the region `owner`; "" if it is not certain."""
     zone = remote_zone(plan, dns, client, owner)
     holders = [region for region, names in dns.namespaces if zone_namespace(plan, zone) in names]
     hides_local_names = client in holders and not domain_owner(plan, zone)
@@ -112,7 +113,10 @@ def _zone_to_forward(plan: Plan, dns: Dns, client: str, owner: str) -> str:
 
 
 def _correct_zone(plan: Plan, dns: Dns, config: DnsConfiguration, owner: str, files: Files) -> bool:
-    """Edit the Corefiles in `files` to forward the DNS zone of the region `owner`; False if no simple edit does."""
+    """Edit the Corefiles in `files` in place to forward the DNS zone of the region `owner`.
+
+    Return True on success, and False if no simple edit achieves that.
+    """
     client = config.region
     zone, upstreams = _zone_to_forward(plan, dns, client, owner), upstreams_of(plan, dns, owner)
     if config.kube_dns_domain or not (zone and upstreams):

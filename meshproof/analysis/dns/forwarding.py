@@ -139,9 +139,10 @@ def forwards_to(dns: Dns, client: str, owner: str, forward: Forward) -> bool:
 
 
 def untested_without_zones(plan: Plan, dns: Dns) -> Verdict | None:
-    """Return "not tested" if the plan has no shared DNS zones and some region's zone is not forwarded; else None.
+    """Return a "not tested" verdict if DNS forwarding between the clusters is optional and incomplete; else None.
 
-    Any existing forwarding may then serve a single application, and does not imply that all clusters need it.
+    It is optional if the plan has no shared DNS zones, and incomplete if no cluster forwards some region's zone. Any
+    existing forwarding may then serve a single application, and does not imply that all clusters need it.
     """
     if plan.has_shared_zones:
         return None

@@ -156,7 +156,10 @@ def _differences(
 
 
 def _are_comparable(family: str, earlier: Any, later: Any) -> bool:
-    """Return whether both runs gathered the family's facts in the same way."""
+    """Return whether two runs gathered one kind of facts, such as "routing", in the same way and without sampling.
+
+    `family` names the kind, and `earlier` and `later` are the facts of the two runs.
+    """
     if family == "routing":
         is_sampled = earlier.unsampled or later.unsampled  # each run draws another sample
         return bool(earlier.from_node_status == later.from_node_status) and not is_sampled

@@ -135,7 +135,7 @@ def cloud_settings(facts: CloudNetworks, _context: Context) -> Settings:
 
 
 def mtu_settings(facts: Mtu, _context: Context) -> Settings:
-    """Yield the measured PMTU between nodes, and between their pods."""
+    """Yield (key, path MTU) for each measured path between nodes or their pods, for the comparison of two runs."""
     for path in facts.paths:
         if path.largest is not None:
             source, target = path.source, path.target
@@ -144,7 +144,7 @@ def mtu_settings(facts: Mtu, _context: Context) -> Settings:
 
 
 def federation_settings(facts: Federation, _context: Context) -> Settings:
-    """Yield the connections to remote clusters, and the certificates of their datastores."""
+    """Yield (key, value) for the state of each connection to a remote cluster, and for each datastore certificate."""
     for remote in facts.remotes:
         key = Key(Category.SESSIONS, "remotes", remote.region, remote.node or "", f"connection to {remote.remote}")
         yield key, "ready" if remote.connected and remote.ready else DOWN
@@ -155,7 +155,7 @@ def federation_settings(facts: Federation, _context: Context) -> Settings:
 
 
 def component_settings(facts: Components, _context: Context) -> Settings:
-    """Yield the versions of the CNI's components."""
+    """Yield (key, version) for each component of the CNI, for the comparison of two runs."""
     for component in facts.components:
         if component.version:
             yield (
@@ -165,14 +165,14 @@ def component_settings(facts: Components, _context: Context) -> Settings:
 
 
 def database_settings(facts: Database, _context: Context) -> Settings:
-    """Yield the versions of each region's database nodes."""
+    """Yield (key of its region, version) for each database node, for the comparison of two runs."""
     for node in facts.nodes:
         if node.version:
             yield Key(Category.VERSIONS, "nodes", node.region, "", facts.engine, optional=True), node.version
 
 
 def tls_settings(facts: Tls, _context: Context) -> Settings:
-    """Yield the database's CAs, and the certificates in its Secrets and on its ports."""
+    """Yield (key, description) for each database CA, and each certificate in its Secrets or served on its ports."""
     for ca in facts.trusted_cas:
         yield Key(Category.CERTIFICATES, "trusted_cas", "", "", "database CA"), _describe(ca)
     for entry in facts.secrets:

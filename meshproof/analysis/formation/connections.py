@@ -28,13 +28,19 @@ def firewalled_ports(plan: Plan) -> frozenset[int]:
 
 
 def declared_open_ports(plan: Plan, source: tuple[str, str], target: tuple[str, str]) -> frozenset[int]:
-    """Return the ports of `policy.allow` that a probe must reach, between two ends given as (role, region)."""
+    """Return the ports that `policy.allow` opens from `source` to `target`, each given as (role, region).
+
+    Between two regions, the ports that a firewall may close are left out.
+    """
     declared = plan.policy.ports(source, target) if plan.policy else frozenset()
     return declared if source[1] == target[1] else declared - firewalled_ports(plan)
 
 
 def may_log_in(fleet: Fleet, source: str, target: str) -> bool:
-    """Return whether a client in region `source` may open an SQL session in `target`, by policy or direct address."""
+    """Return whether a client in the region `source` may open an SQL session to the database in `target`.
+
+    It may if network policy allows it, or if the database has directly configured addresses in both regions.
+    """
     direct = {region for region, _, _ in fleet.database.addresses} if fleet.database else set()
     return {source, target} <= direct or may_connect(fleet.plan, source, target, database_of(fleet.plan).sql_port)
 
@@ -67,7 +73,10 @@ def may_fail_over(plan: Plan, source: str) -> bool:
 
 
 def stand_in_remark(plan: Plan) -> str:
-    """Return a remark if clients of the PostgreSQL stand-in had to connect from another region than theirs; or ""."""
+    """Return a report remark if the database is the PostgreSQL stand-in and some clients may not reach it; or "".
+
+    The stand-in has one primary. A client that policy keeps from it connects from the primary's region instead.
+    """
     database = database_of(plan)
     pairs = plan.ordered_pairs()
     if database.engine == COCKROACHDB or all(may_connect(plan, a.name, b.name, database.sql_port) for a, b in pairs):
@@ -86,5 +95,8 @@ def needs_port(port: int) -> str:
 
 
 def closed_port_gap(subject: str, port: int) -> Finding:
-    """Return the gap for a port that policy closes. Without other findings, the requirement is not tested."""
+    """Return a finding that `subject` was not observed, because `policy.allow` does not open `port` for clients.
+
+    If a requirement has no other findings, its verdict is "not tested".
+    """
     return Finding(subject, "to be observed", needs_port(port), reason=GapReason.UNSUPPORTED)

@@ -41,7 +41,10 @@ def has_ordinal(database: DatabasePlan, region: str, pod: str) -> bool:
 
 
 def region_members(database: DatabasePlan, region: str, listed: Collection[str] = ()) -> tuple[PlannedMember, ...]:
-    """Return a region's expected database pods: SERVICE-0 and so on, or the `listed` pods if their names differ."""
+    """Return a region's expected database pods, named SERVICE-0, SERVICE-1 and so on.
+
+    `listed` has the names of the pods that exist. They are used instead if neither set of names contains the other.
+    """
     pods = [f"{database.service_in(region)}-{ordinal}" for ordinal in range(database.replicas_in(region))]
     if not (set(listed) <= set(pods) or set(pods) <= set(listed)):
         pods = list(listed)
@@ -68,7 +71,7 @@ def count_planned_nodes(plan: Plan) -> int:
 
 
 def lacks_members(plan: Plan, database: Database) -> bool:
-    """Return whether the database has fewer nodes than planned, not counting those that are known to be dead."""
+    """Return whether the database has fewer nodes than planned, after subtracting the nodes known to be dead."""
     return sum(node.live is not False for node in database.nodes) < count_planned_nodes(plan)
 
 
@@ -81,7 +84,10 @@ def describe_replicas(plan: Plan) -> str:
 
 
 def member_of(plan: Plan, node: DatabaseNode) -> PlannedMember | None:
-    """Return the pod of a database node: the one that reported its ID, else the one that it advertises, or None."""
+    """Return the pod that runs a database node, or None if it is unknown.
+
+    That is the pod that reported the node's ID or, failing that, the pod whose DNS name the node advertises.
+    """
     if node.pod:
         return PlannedMember(*node.pod, database_of(plan).pod_fqdn(*node.pod))
     return advertised_member(plan, node)
@@ -101,7 +107,7 @@ def advertised_member(plan: Plan, node: DatabaseNode) -> PlannedMember | None:
 
 
 def is_external_name(plan: Plan, host: str) -> bool:
-    """Return whether a host name is outside cluster DNS. A pod's or Service's name is not, even if it is misspelt."""
+    """Return whether a host name is outside cluster DNS. Misspelt names of pods and Services count as inside."""
     database, labels = database_of(plan), host.lower().removesuffix(".").split(".")
     domains = (CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, *(region.cluster_domain for region in plan.regions))
     short = any(
@@ -160,12 +166,15 @@ def is_stand_in(database: Database) -> bool:
 
 
 def stand_in_lacks(feature: str) -> str:
-    """Return the not-applicable reason for a feature that the stand-in lacks."""
+    """Return the message that a check does not apply, because the lab's substitute database has no such `feature`."""
     return f"stand-in database: {STAND_IN} has no {feature}"
 
 
 def database_region_gaps(plan: Plan, observed: Iterable[str], what: str) -> list[Finding]:
-    """Return a gap for each planned region that was not observed. `what` names the missing fact."""
+    """Return an inconclusive finding for each planned region that is not in `observed`.
+
+    `what` names the fact about the database that is missing there.
+    """
     known = set(observed)
     return [
         Finding("database in " + RegionRef(region.name), f"{what} to be observed", "nothing was observed")
@@ -186,7 +195,7 @@ def pod_templates(workloads: Workloads) -> dict[str, StatefulSet | DatabasePod]:
 
 
 def join_targets(plan: Plan, workloads: Workloads, client: str) -> dict[str, set[PlannedMember]]:
-    """Map every name that resolves to database pods in the region `client` to those pods."""
+    """Return {DNS name: the database pods behind it} for the pod and Service names usable in the region `client`."""
     database, members = database_of(plan), expected_members(plan, workloads)
     targets: dict[str, set[PlannedMember]] = {}
     for member in sorted(members, key=lambda member: member.region == client):  # local names shadow remote ones

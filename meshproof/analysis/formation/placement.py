@@ -124,7 +124,7 @@ def by_actual_region(plan: Plan, database: Database) -> Database:
 
 
 def placement_gaps(plan: Plan, database: Database) -> list[Finding]:
-    """Return gaps if the replica placement was not observed, or names other regions than the environment file."""
+    """Return inconclusive findings if the replica placement is unknown, or has other regions than the plan."""
     reported = {replica.region for unit in database.placement for replica in unit.replicas} - {""}
     planned = {region.name for region in plan.regions}
     gaps = gap_findings(database.gaps, "placement")
@@ -164,7 +164,11 @@ def survival_table(plan: Plan, database: Database) -> list[Survival]:
 def _survival(
     plan: Plan, database: Database, goal: SurvivalGoal, region: str, units: Sequence[Placement], gaps: Sequence[Finding]
 ) -> Survival:
-    """Return whether a database survives the loss of a region, given the `units` that lose quorum with it."""
+    """Return whether the database of `goal` survives the loss of `region`, and why.
+
+    `units` are the groups of ranges that would lose their quorum. `gaps` report placement data that is missing; with
+    any of them, the result is unknown unless a group of ranges is certain to fail.
+    """
     name, setting = goal.database, f"survival goal {goal.goal}" if goal.goal else "no survival goal"
     lost = [unit for unit in units if is_shared(unit) or unit.dropped is None or name in unit.databases]
     if stable := [unit for unit in lost if not unit.moving and unit.dropped is False]:
@@ -262,9 +266,10 @@ def _own_units(database: Database, name: str) -> list[Placement]:
 
 
 def _needs_region_goal(plan: Plan, database: Database, goal: SurvivalGoal) -> bool:
-    """Return whether the survival goal is "zone", and neither the database nor each of its tables is exempt.
+    """Return whether a database must change its survival goal from "zone" to "region".
 
-    The system ranges are evaluated only by their placement.
+    It need not if `database.single_region` exempts the database or all its tables. The result is False for the
+    database `system`, whose ranges are evaluated only by their placement.
     """
     if goal.goal != ZONE or goal.database in ("system", *database_of(plan).single_region):
         return False
@@ -273,7 +278,7 @@ def _needs_region_goal(plan: Plan, database: Database, goal: SurvivalGoal) -> bo
 
 
 def _units_at_risk(plan: Plan, database: Database) -> Iterator[Placement]:
-    """Yield the groups of ranges that must survive, but lose their quorum with some region."""
+    """Yield the groups of ranges that would lose their quorum if one region failed, unless dropped or exempt."""
     for unit in database.placement:
         if unit.dropped or is_declared(plan, unit):
             continue
@@ -282,7 +287,10 @@ def _units_at_risk(plan: Plan, database: Database) -> Iterator[Placement]:
 
 
 def _undecided_ranges(plan: Plan, database: Database) -> Iterator[Finding]:
-    """Yield a gap for each group of ranges that depends on one region, but is moving or has no visible database."""
+    """Yield an inconclusive finding for each group of ranges that depends on one region but cannot be judged.
+
+    It cannot be judged while it is moving, or if its table or database is not visible.
+    """
     visible = {goal.database for goal in database.goals}
     for unit in _units_at_risk(plan, database):
         if unit.moving:

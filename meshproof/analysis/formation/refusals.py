@@ -26,7 +26,10 @@ def with_sqlstate(message: str, code: str) -> str:
 
 
 def explain_refusal(message: str, code: str) -> str:
-    """Return a database error with its reason if the server refused on purpose (login, privilege, limit); else ""."""
+    """Return "REASON: MESSAGE" if the database refused on purpose (login, privilege, limit); otherwise "".
+
+    `message` and `code` are the text and the SQLSTATE of the error.
+    """
     reason = _reason(code)
     if code and THROTTLED in message:
         reason = "the cluster is throttled: install a licence, or allow its telemetry"
@@ -34,9 +37,10 @@ def explain_refusal(message: str, code: str) -> str:
 
 
 def explain_rejection(message: str, code: str) -> str:
-    """Return an error with its reason if the server refused the statement or does not know its syntax; else "".
+    """Return "REASON: MESSAGE" if the database refused a statement or does not know its syntax; otherwise "".
 
-    Do not use it for a statement that worked before an outage: the server evidently knows that syntax.
+    `message` and `code` are the text and the SQLSTATE of the error. Do not use this for a statement that worked before
+    an outage: the server evidently knows that syntax.
     """
     if (refusal := explain_refusal(message, code)) or not code.startswith(MISMATCHES):
         return refusal
@@ -44,7 +48,10 @@ def explain_rejection(message: str, code: str) -> str:
 
 
 def deciding_code(codes: Iterable[str]) -> str:
-    """Return the SQLSTATE that stands for several failed attempts: the first refusal, else the first of any kind."""
+    """Return the SQLSTATE to report for several failed attempts; "" if none has one.
+
+    That is the first code of a deliberate refusal (login, privilege, limit) or, without one, the first code.
+    """
     return max(filter(None, codes), key=lambda code: bool(_reason(code)), default="")
 
 

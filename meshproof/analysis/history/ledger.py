@@ -186,7 +186,7 @@ class _LedgerChecker:
             )
 
     def _has_vanished(self, difference: Iterable[int]) -> bool:
-        """Return whether an element of `difference` is in one of the reads after recovery, but not in a later one."""
+        """Return whether a ledger element in `difference` was read after recovery, but missing in a later read."""
         return any(
             earlier.completed < later.invoked and element in set(earlier.output) - set(later.output)
             for element in difference

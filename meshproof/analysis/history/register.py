@@ -78,7 +78,7 @@ def first_nonlinearizable(
 
 
 def observed_value(operation: Operation) -> tuple[RegisterValue, ...]:
-    """Return `(value,)` if the operation requires the register to hold that value, otherwise `()`."""
+    """Return `(value,)` with the value that a read returned or a compare-and-set expects; `()` for a plain write."""
     if operation.op_type is OperationType.READ:
         return (operation.output[0] if operation.output else None,)
     return (operation.value[0],) if operation.op_type is OperationType.COMPARE_AND_SET else ()
@@ -101,7 +101,11 @@ def _events(operations: Sequence[Operation]) -> list[tuple[float, bool, int]]:
 def _linearize(
     configurations: set[Configuration], number: int, pending: Mapping[int, Operation]
 ) -> tuple[set[Configuration], int]:
-    """Return the search states in which the operation `number` has taken effect, and the number of states visited."""
+    """Advance the linearizability search until the operation `number` has taken effect.
+
+    A search state is (register value, the `pending` operations already applied). Return (the states that can be
+    reached from `configurations` and in which that operation has taken effect, the number of states visited).
+    """
     reads = [
         (other, operation.output[0] if operation.output else None)
         for other, operation in pending.items()
@@ -196,7 +200,10 @@ def _since(start: float, operations: Sequence[Operation]) -> list[Operation]:
 
 
 def _relax(operation: Operation, required: bool) -> Operation | None:
-    """Make an operation optional unless it is required: a write becomes indeterminate and a read is dropped."""
+    """Return an operation in a form that need not take effect: a write with an unknown result, or None for a read.
+
+    An operation that is `required`, or that did not succeed, is returned unchanged.
+    """
     if required or operation.result is not OperationResult.OK:
         return operation
     return None if operation.op_type is OperationType.READ else replace(operation, result=OperationResult.UNKNOWN)

@@ -400,7 +400,10 @@ def parse_health(output: str) -> HealthReport:
 
 
 def _probes(node: Mapping[str, Any]) -> Iterator[tuple[str, Mapping[str, Any] | None]]:
-    """Yield the target and the result of each probe of a node. The result is None if the probe is pending."""
+    """Yield (description, result) for each cilium-health probe of a node. The result is None while it is pending.
+
+    A description is, for example, "ICMP to node 10.0.0.1".
+    """
     endpoint = node.get("health-endpoint") or node.get("endpoint") or {}
     host = node.get("host") or {}
     for target, path in (

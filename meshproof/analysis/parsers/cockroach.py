@@ -103,7 +103,7 @@ def _split(script: str) -> Iterator[list[str]]:
 
 
 def _mask_substitutions(text: str, substitutions: list[str]) -> str:
-    """Replace each substitution with a placeholder and append the original to `substitutions`."""
+    """Return `text` with a placeholder for each shell substitution, and append the originals to `substitutions`."""
     out, index = [], 0
     while index < len(text):
         if text[index] == "\\":

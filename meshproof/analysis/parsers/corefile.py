@@ -461,7 +461,7 @@ class _Parser:
         self._next = start
 
     def _glob(self, pattern: str) -> list[tuple[str, str]] | None:
-        """Return the files that match an import, or None if its directory is unknown."""
+        """Return (name, text) of each file that matches an `import` pattern; None if its directory is unknown."""
         if pattern.startswith("{"):
             return None
         if self.mounts:

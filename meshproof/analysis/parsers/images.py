@@ -12,7 +12,10 @@ def image_digest(image: str) -> str:
 
 
 def is_same_image(one: str, other: str) -> bool:
-    """Compare references by digest or, unless both have one, by name and tag. The registry is ignored."""
+    """Return whether two image references have the same digest or, if either lacks one, the same name and tag.
+
+    The registry is ignored.
+    """
     if image_digest(one) and image_digest(other):
         return image_digest(one) == image_digest(other)
     return _name_and_tag(one) == _name_and_tag(other)

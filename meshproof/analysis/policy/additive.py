@@ -190,7 +190,7 @@ class RuleMatcher:
         return None
 
     def first_unresolved(self, rules: Iterable[AdditiveRule], flow: Flow, direction: Direction) -> AdditiveRule | None:
-        """Return the first rule that may match the flow through peers that are known only at run time, as toFQDNs.
+        """Return the first rule for the flow's port whose peers are known only at run time, such as `toFQDNs`.
 
         Return None if there is no such rule, or if the flow's peer is a pod.
         """
@@ -217,7 +217,7 @@ type InvalidPolicies = tuple[tuple[Policy, str], ...]
 def parse_specs[Spec](
     policies: Iterable[Policy], parse: Callable[[Policy], Iterable[Spec]]
 ) -> tuple[tuple[Spec, ...], InvalidPolicies]:
-    """Parse each policy and return (specs, invalid policies)."""
+    """Parse each policy with `parse`; return (all parsed specs, (policy, error message) for each invalid policy)."""
     specs: list[Spec] = []
     invalid: list[tuple[Policy, str]] = []
     for policy in policies:

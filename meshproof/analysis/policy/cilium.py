@@ -140,7 +140,7 @@ class CiliumEngine:
     def _evaluate_rules(
         self, matcher: RuleMatcher, options: EngineOptions, flow: Flow, direction: Direction
     ) -> DirectionDecision:
-        """Evaluate a flow that the Admin tier does not decide."""
+        """Return whether a pod's deny rules, then its allow rules, permit a flow that the Admin tier left undecided."""
         rules = self.index.effective_rules(flow.subject(direction), direction)
         if rule := matcher.first_match(rules.deny_rules, flow, direction):
             return DirectionDecision(False, rule.path)
@@ -153,7 +153,7 @@ class CiliumEngine:
     def _evaluate_allow(
         self, rules: EffectiveRules, matcher: RuleMatcher, options: EngineOptions, flow: Flow, direction: Direction
     ) -> DirectionDecision:
-        """Evaluate a flow that matches no deny rule."""
+        """Return whether the allow rules, the Baseline tier or a default permit a flow that matches no deny rule."""
         pod, peer = (flow.target, flow.source) if direction is Direction.INGRESS else (flow.source, flow.target)
         if (
             direction is Direction.INGRESS
@@ -248,7 +248,10 @@ class _SpecParser:
         )
 
     def _peers(self, rule: Mapping[str, Any], prefix: str) -> tuple[RulePeers | None, str]:
-        """Return a rule's peers (None for any peer) and, if they are written so as to match nothing, the reason."""
+        """Return (a rule's peers or None for any peer, the reason why they can match nothing or "").
+
+        `prefix` is "from" or "to". The reason is "empty-peer-list" or "entity-none".
+        """
         fields = self._peer_fields(rule, prefix)
         if not fields:
             return None, ""

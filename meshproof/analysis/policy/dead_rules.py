@@ -125,7 +125,7 @@ class _DeadRuleFinder:
         return f"no destination pod has a port named {names}"
 
     def _shadowing_rule(self, spec: ParsedSpec, rule: AdditiveRule) -> str:
-        """Return an earlier rule of the Admin or Baseline tier that matches all of a rule's traffic, or ""."""
+        """Return the path of an earlier Admin or Baseline rule that matches all traffic of `rule`; "" if none does."""
         for other in self._tiered:
             same_tier = other.tier == spec.tier
             precedes = other is spec or (other.priority < spec.priority if same_tier else other.tier == ADMIN)

@@ -33,7 +33,10 @@ _ACCOUNT_LABEL_KEYS = ('"serviceAccounts"', '"serviceAccountSelector"', "pcsa.")
 
 
 def relevant_gaps(policies: Policies, parts: Sequence[str] = (*_LABEL_PARTS, *_RULE_PARTS)) -> list[Gap]:
-    """Return the gaps in `parts` of the policy facts. ServiceAccount gaps count only if a policy needs them."""
+    """Return what could not be read (`Gap`) of the fields `parts` of the policy facts.
+
+    Unread ServiceAccounts count only if a policy selects by their labels.
+    """
     gaps = policies.gaps_in(*parts)
     return [gap for gap in gaps if gap.parts != ("accounts",) or _uses_account_labels(policies)]
 
@@ -82,7 +85,10 @@ class DenialFinder:
         return None
 
     def find_for_all(self, peers: Selector, example: Flow, direction: Direction) -> Denial | None:
-        """Return the denial of `example`, if its protocol and port are also denied for all of `peers`; or None."""
+        """Return a denial if policy denies a pod's traffic with every peer that `peers` selects; otherwise None.
+
+        `example` is one such flow. It supplies the pod, the protocol and the port, and is the flow of the result.
+        """
         pod = example.subject(direction)
         chains = self._exact_chains(pod, direction)
         decision = self._evaluator.decide_direction(example, direction)

@@ -188,7 +188,10 @@ def _of_other_engines(objects: Iterable[ApiObject]) -> Iterator[UnmodelledPolicy
 
 
 def rejection_of(policy: Mapping[str, Any]) -> str:
-    """Return the CNI's error in a policy's status conditions or, before Cilium 1.15, in a node's status; or ""."""
+    """Return the error with which the CNI rejected a policy, or "" if the policy's status shows none.
+
+    The error is in the status conditions or, before Cilium 1.15, in the status of a node.
+    """
     status = policy.get("status") or {}
     failed = (
         condition.get("message") or f"{condition['type']} is False"

@@ -143,7 +143,10 @@ def _planned_subjects(fleet: Fleet) -> Iterator[Endpoint]:
 
 
 def _applicable_objects(facts: Policies, fleet: Fleet, planned: Sequence[Endpoint]) -> tuple[PolicyObject, ...]:
-    """Return the policy objects, except the policies that are known to select no observed or `planned` pod or host."""
+    """Return the policy objects, leaving out the policies that are known to select no relevant pod or host.
+
+    Relevant are the observed pods and hosts, and the `planned` pods. A policy that seems meant for them is kept.
+    """
     pending = planned[0].address  # a snapshot omits pods without an address
     pods = tuple(replace(pod, address=pod.address or pending) for pod in facts.endpoints)
     snapshot = snapshot_of(replace(facts, endpoints=pods), fleet.plan)
@@ -181,7 +184,10 @@ def _is_meant_for_subjects(policy: Policy, fleet: Fleet) -> bool:
 
 
 def _with_peers(facts: Policies, plan: Plan, subjects: Sequence[PolicyEndpoint]) -> Policies:
-    """Return the facts with only the pods in `subjects`, and the pods, network sets and Services that policies use."""
+    """Return the policy facts reduced to what evaluating the policies of the pods in `subjects` needs.
+
+    Kept are those pods, and the peer pods, network sets and Services that the policies use.
+    """
     workloads = _one_per(facts.endpoints, _workload)
     snapshot = snapshot_of(replace(facts, endpoints=workloads), plan)
     selectors = [selector for spec in _selectors(snapshot) for selector in (spec.subject, *spec.peers)]
@@ -216,7 +222,11 @@ def _host(pod: PolicyEndpoint) -> Hashable:
 def _representatives(
     snapshot: PolicySnapshot, selectors: Sequence[Matcher], subjects: Iterable[PolicyEndpoint], words: set[str]
 ) -> set[tuple[str, str, str]]:
-    """Return (region, namespace, name) of one pod per group with the same matching selectors and named ports."""
+    """Return (region, namespace, name) of one pod from each group of a cluster's pods that policies treat alike.
+
+    The pods of a group match the same `selectors`, and have the same named ports among those whose name is in `words`.
+    The pods in `subjects`, and pods with no matching selector or port, are left out.
+    """
     known = {(pod.region, pod.namespace, pod.name) for pod in subjects}
     classes: dict[Hashable, tuple[str, str, str]] = {}
     for pod in snapshot.endpoints:
@@ -291,9 +301,9 @@ def _scopes(read: Policies, kept: Policies, namespaces: set[tuple[str, str]]) ->
 
 
 def _widened_gaps(policies: Policies, scopes: Iterable[PolicyScope]) -> Iterator[Gap]:
-    """Yield the gaps of `policies`, extending those about pods, labels or Services to the policy objects.
+    """Yield the failed reads (gaps) of `policies`; one of pods, labels or Services also marks the policies incomplete.
 
-    A gap is extended only in a region where other teams' policies were omitted, because an omitted policy may select
+    That mark is added only in a region where other teams' policies were omitted, because an omitted policy may select
     a pod that could not be read.
     """
     regions = {scope.region for scope in scopes if scope.omitted_objects}

@@ -112,7 +112,8 @@ def localize_connections(cells: Cells, limit: float = 0.0) -> list[Place]:
 def _places(pair: NodePair, *, directed: bool) -> Iterator[str]:
     """Yield the names of the nodes, links and directions that could explain a node pair's failures.
 
-    The most specific come first, with two names for each level of detail. A name that does not apply to the pair is "".
+    The most specific come first. Each level of detail yields exactly two strings, such as the source node and the
+    target node, padded with "" where no name applies. Without `directed`, one-way paths are not named.
     """
     source, target = qualify_name(pair.source), qualify_name(pair.target)
     here, there = map(RegionRef, pair.regions)
@@ -137,10 +138,10 @@ def _places(pair: NodePair, *, directed: bool) -> Iterator[str]:
 
 
 def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Finding], list[str]]:
-    """Return (violations, remarks) for sampled Service and DNS requests, naming the failing target or client node.
+    """Return (violations, remarks) for sampled Service and DNS requests that fail more often than the loss budget.
 
-    A target is named if it fails for all its clients, and otherwise the client. The positive control is a response to
-    the same kind of request in the same region, from any node or replica.
+    A violation names the target if it fails for all its clients, and otherwise the client node. If no request of a kind
+    got a response in a region, from any node or replica, there is no positive control, and only a remark is returned.
     """
     limit = 2 * plan.budgets.loss  # a request and its response
     groups = grouped(((sample.source[0], sample.kind, sample.zone), sample) for sample in samples)

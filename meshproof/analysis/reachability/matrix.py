@@ -129,7 +129,7 @@ class MatrixView:
         self._healthy = [index in healthy for index in range(len(matrix.endpoints))]
 
     def is_conclusive(self, probe: Probe) -> bool:
-        """Return whether a failed probe is evidence about the network."""
+        """Return whether a probe's failure can be blamed on the network: it has a result, and both its agents work."""
         return (
             probe.outcome is not ProbeOutcome.INCONCLUSIVE
             and self._healthy[probe.source]
@@ -157,8 +157,8 @@ class MatrixView:
     def violations(self, tallies: Sequence[Tally]) -> list[Finding]:
         """Return one violation per group of pods that fail to reach the same targets over the same protocols.
 
-        Unless all protocols fail, the subject names them, so that a waiver can cover one protocol. A filtered ping
-        is left to `ping_remarks`.
+        Unless all protocols fail, the subject names the failing ones, so that a waiver can cover one protocol. Pairs
+        for which only ICMP echo fails are left to `ping_remarks`.
         """
         failures = grouped(((probe.source, probe.target), probe) for tally in tallies for probe in tally.failed)
         for pair in _only_ping_fails(tallies):
@@ -201,7 +201,7 @@ class MatrixView:
         return [f"only ping is filtered for {pluralize(len(pairs), 'pod pair')}: {PathRef(sources, targets)}"]
 
     def inconclusive_gaps(self, tally: Tally) -> list[Finding]:
-        """Return one gap per source pod with inconclusive probes."""
+        """Return a finding for each source pod with inconclusive probes, which says how many there were."""
         by_source = Counter(probe.source for probe in tally.inconclusive)
         details = {probe.source: probe.detail for probe in tally.inconclusive}
         return [
@@ -214,7 +214,7 @@ class MatrixView:
         ]
 
     def measurement_gaps(self, protocol: ProbeProtocol) -> list[Finding]:
-        """Return one gap per region pair with probes that yielded no source address."""
+        """Return an inconclusive finding per region pair with probes whose target reported no source address."""
         probes = self._matrix.select(ProbeScope.BETWEEN_CLUSTERS, protocol)
         values = probes.seen_source
         missing = Counter(
@@ -233,7 +233,10 @@ class MatrixView:
         ]
 
     def coverage_gaps(self, tally: Tally, plan: Plan) -> list[Finding]:
-        """Return gaps for the cross-cluster pod pairs that were not probed; in a sampled matrix, the node pairs."""
+        """Return an inconclusive finding for each pod that did not probe every pod of the other clusters.
+
+        If only a sample of pod pairs was probed, return `sampling_gaps` instead.
+        """
         if self._matrix.sampling:
             return self.sampling_gaps(tally, plan)
         planned = {region.name for region in plan.regions}
@@ -252,7 +255,7 @@ class MatrixView:
 
     @cached_property
     def sample_note(self) -> str:
-        """A message suffix with the coverage of the sample; "" for a full matrix."""
+        """A message suffix that says what share of the pod or node pairs was probed; "" if all pod pairs were."""
         if not self._matrix.sampling:
             return ""
         pods = len(self._on_host) - sum(self._on_host)
@@ -270,7 +273,10 @@ class MatrixView:
         return [f"not every pod pair was probed{self.sample_note}: a fault of a single pair may go undetected"]
 
     def sampling_gaps(self, tally: Tally, plan: Plan) -> list[Finding]:
-        """Return a gap for each node that did not probe all the nodes that the sample must cover; none if unsampled."""
+        """Return an inconclusive finding for each node that did not probe every node that the sample requires.
+
+        The result is empty if the matrix is full, and not a sample.
+        """
         if not self._matrix.sampling:
             return []
         planned = {region.name for region in plan.regions}
@@ -370,7 +376,10 @@ class MatrixView:
         return _Hint()
 
     def _node_without_traffic(self, failed: Collection[tuple[NodeKey, NodeKey]]) -> str:
-        """Return the one node that is an end of all failed pairs, and whose pods reach no other node's; or ""."""
+        """Return the name of the one node that is in all `failed` pairs and has no working pod traffic; else "".
+
+        Working traffic is a TCP connection between one of its pods and a pod of another node.
+        """
         shared = set.intersection(*map(set, failed)) - self._nodes_with_traffic
         return shared.pop()[1] if len(shared) == 1 else ""
 
@@ -382,7 +391,7 @@ class MatrixView:
         return {node for nodes in ends if len(nodes) > 1 for node in nodes}
 
     def _region_without_traffic(self, pairs: Sequence[Pair]) -> str:
-        """Return a region at an end of the pod pairs whose pods have no working TCP connection at all; or ""."""
+        """Return a region of the pods in `pairs` in which no pod has any working TCP connection; "" if none."""
         regions = {self.regions[end] for pair in pairs for end in pair}
         return min(regions & self._regions_without_traffic, default="")
 
@@ -407,7 +416,7 @@ def _summarize_failures(probes: Sequence[Probe]) -> str:
 
 
 def truncate(findings: list[Finding], what: str) -> list[Finding]:
-    """Keep `MAX_FINDINGS` findings, and add one that counts the rest."""
+    """Return the first `MAX_FINDINGS` findings, and one that counts any others. `what` is its plural noun."""
     rest = _overflow(len(findings), what)
     if all(finding.advisory for finding in findings[MAX_FINDINGS:]):
         rest = [replace(finding, advisory=True) for finding in rest]

@@ -64,19 +64,25 @@ def group_by_regions[Value](values: Iterable[tuple[NodePair, Value]]) -> dict[st
 
 
 def unmeasured_regions(plan: Plan, pairs: Iterable[NodePair]) -> list[Finding]:
-    """Return a gap for each ordered pair of regions without a node pair."""
+    """Return a "not measured" finding for each (source, target) pair of regions that none of the node `pairs` joins."""
     measured = {pair.regions for pair in pairs}
     return missing_pair_gaps(plan, measured, "a measurement", "not measured")
 
 
 def unanswered(plan: Plan, answered: Mapping[NodePair, bool], observed: str) -> list[Finding]:
-    """Return gaps for the paths on which no probe was answered, and for the region pairs that were not probed."""
+    """Return inconclusive findings for the paths on which no probe was answered, and for unprobed region pairs.
+
+    `answered` says for each probed node pair whether it got an answer. `observed` is the message for a silent path.
+    """
     places = localize({pair: (not works, 1) for pair, works in answered.items()})
     return [Finding(place.name, "a working path", observed) for place in places] + unmeasured_regions(plan, answered)
 
 
 def in_underlay(place: Place, cells: Cells, limit: float) -> bool:
-    """Return whether the node pairs of a faulty place also fail above the rate `limit` in the host network."""
+    """Return whether the failing node pairs of `place` also fail in the host network, at a rate above `limit`.
+
+    `cells` has (failures, trials) by node pair.
+    """
     hosts = [cells[host] for pair in place.pairs if (host := replace(pair, on_host=True)) in cells]
     return sum(failures for failures, _ in hosts) > limit * sum(trials for _, trials in hosts)
 

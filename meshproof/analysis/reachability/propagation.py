@@ -59,7 +59,10 @@ def stale_followers(plan: Plan, results: Sequence[ServicePropagation]) -> list[F
 
 
 def undecided_followers(results: Sequence[ServicePropagation]) -> list[Finding]:
-    """Return a gap for each node or DNS pod that did not learn of a new Service, but failed its positive control."""
+    """Return an inconclusive finding for each node or DNS pod that failed both a new Service and the control request.
+
+    The control request is a direct connection to the backends, or a query for a name that existed before.
+    """
     return [
         Finding(_subject(result), "a positive control for a new Service", result.control_failure)
         for result in results

@@ -67,7 +67,10 @@ def _rotate_targets(source: int, targets: list[int]) -> tuple[int, ...]:
 def _sample(
     groups: Sequence[Sequence[int]], peers: Sequence[Sequence[int]], limit: int, random: Random
 ) -> list[list[int]]:
-    """Return the targets of each pod, using each node's pods round-robin from a random offset."""
+    """Return, for each pod, the indexes of the pods to probe, using each node's pods round-robin from a random offset.
+
+    `groups` has each node's pod indexes, and `peers` each node's target nodes. `limit` is the intended number of pairs.
+    """
     targets: list[list[int]] = [[] for group in groups for _pod in group]
     if not any(peers):
         return targets

@@ -231,7 +231,7 @@ def _window(series: Mapping[tuple[str, str], list[Sample]], observer: str, chang
 
 
 def _first_stable_sample(samples: Sequence[Sample], *, present: bool) -> Sample | None:
-    """Return the first sample from which all have the expected `present` value; None if the last one does not."""
+    """Return the first sample of the final run of samples with this `present` value; None if the last one differs."""
     stable = None
     for sample in reversed(samples):
         if sample.present is not present:

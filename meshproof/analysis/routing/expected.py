@@ -113,7 +113,7 @@ def departed_owners(inventory: Inventory, addressing: Addressing) -> set[tuple[s
 
 
 def remote_filter(plan: Plan) -> Callable[[FibRoute | RibRoute], bool]:
-    """Return a predicate for the routes that overlap the pod or service CIDRs of another region."""
+    """Return a function that tells whether a node's route overlaps the pod or service CIDRs of another region."""
     remote = {
         region.name: [cidr for other in plan.others(region.name) for cidr in (*other.pod_cidrs, other.service_cidr)]
         for region in plan.regions

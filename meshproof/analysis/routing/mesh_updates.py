@@ -47,7 +47,7 @@ class MeshUpdates:
 
     @cached_property
     def working(self) -> frozenset[Pair]:
-        """The region pairs in which some node uses the other cluster's backends of a new global Service."""
+        """The (local, remote) regions for which a local node reached the remote backends of a new global Service."""
         trials = self.federation.balance
         return frozenset(
             (trial.region, name) for trial in trials for name, _ in trial.served_by if name != trial.region

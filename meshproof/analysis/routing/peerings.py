@@ -104,7 +104,7 @@ class Peerings:
         return all(any(peer_covers(peering, *session) for peering in peerings) for session in sessions)
 
     def has_other_reflectors(self, region: RegionPlan) -> bool:
-        """Return whether a region has route reflector cluster ids, but only on other nodes than its planned ones."""
+        """Return whether some nodes of a region have a route reflector cluster id, but none of its `speakers` has."""
         nodes = (node for node in self.inventory.present_nodes if node.region == region.name)
         actual = set(filter(self._has_cluster_id, nodes))
         return bool(actual) and actual.isdisjoint(self.speakers(region))
@@ -164,7 +164,10 @@ class Peerings:
         return (create_calico_object(identity, "BGPPeer", name, spec, taken),) if identity else ()
 
     def _stale(self, region: RegionPlan, remote: RegionPlan) -> list[BgpPeering]:
-        """Return a region's BGPPeers for addresses of `remote` that no node has. A router's BGPPeer is left out."""
+        """Return a region's BGPPeers whose `peerIP` is in the node CIDRs of `remote`, but belongs to no node.
+
+        A BGPPeer for a router is left out.
+        """
         addresses = {node.internal_ip for node in self.inventory.registered_nodes}
         return [
             peering
@@ -174,7 +177,10 @@ class Peerings:
         ]
 
     def _password(self, region: RegionPlan, remote: RegionPlan) -> Spec:
-        """Return a new BGPPeer's TCP MD5 `password`, from an existing Secret, if the other end has one; else {}."""
+        """Return the spec field `password` (TCP MD5) for a region's new BGPPeer for `remote`, or {} for no password.
+
+        It is set if the BGPPeer at the other end has a password, and refers to a Secret that an existing BGPPeer uses.
+        """
         addresses = {node.internal_ip for node in self.speakers(region)}
         opposite = [peering for peering in self._of(remote) if peering.peer_ip in addresses and peering.authenticated]
         if not opposite:

@@ -129,9 +129,10 @@ class RouteSettings:
         return {node for nodes in self._rib_nodes[prefix] for node in nodes}
 
     def withholding(self, nodes: Collection[NodeKey], prefix: IPv4Network, origin: str) -> Setting | None:
-        """Return the BGP filter or IP pool setting that keeps a prefix of `origin` from nodes of one other region.
+        """Return the BGPFilter or IPPool setting that stops a prefix of the region `origin` from reaching `nodes`.
 
-        None unless a setting rejects the prefix on every Established session that could bring it closer to `nodes`.
+        The nodes are all in one other region. The result is None unless a setting rejects the prefix on every
+        Established session that could bring it closer to them.
         """
         if not self.configuration.filters and not any(pool.export_disabled for pool in self.addressing.pools):
             return None

@@ -14,10 +14,10 @@ RegionPair = tuple[str, str]
 
 
 def refuted_questions(plan: Plan, pair: RegionPair, disconnected: Collection[RegionPair]) -> tuple[str, ...]:
-    """Return which of the report's six questions must be answered "no" because a region pair is in `disconnected`.
+    """Return the keys of the report's summary questions whose answer is "no" if the two regions are disconnected.
 
-    That is "routes", and also "survival" if losing a third region would leave no path between the two. For a pair
-    that is not in `disconnected`, the result is empty.
+    The keys are "routes", and also "survival" if losing a third region would leave no path between the two. The result
+    is empty if `pair` is not in `disconnected`.
     """
     if pair not in disconnected:
         return ()
@@ -35,7 +35,7 @@ def _has_path(pair: RegionPair, regions: set[str], disconnected: Collection[Regi
 
 
 def transit_only(plan: Plan, inventory: Inventory, routing: Routing) -> Iterator[tuple[RegionPair, list[str]]]:
-    """Yield each (region, remote region) whose routes arrive only through third regions, with those third regions.
+    """Yield ((region, remote), third regions) where a region learns the remote's routes only through third regions.
 
     A cluster is left out unless the routes of all its border nodes were read.
     """

@@ -76,7 +76,10 @@ def _measure_client(
 def _unexpected_intervals(
     ended: Iterable[tuple[Operation, float]], window: Window, expected: list[Interval]
 ) -> Iterator[tuple[Operation, Interval]]:
-    """Yield the operations that overlap the window, with their intervals, unless they began in `expected` downtime."""
+    """Yield (operation, (start, end)) for each operation that overlaps the window and began outside `expected`.
+
+    `ended` has each operation with its end time. `expected` has the intervals of expected downtime.
+    """
     for op, end in ended:
         overlaps_window = end > window.since and op.invoked < window.until
         if overlaps_window and not is_within(op.invoked, expected):
@@ -97,10 +100,10 @@ def _describe_latency(seconds: float, usual: float) -> str:
 
 
 def _with_end_times(operations: Sequence[Operation], window: Window, limit: float) -> Iterator[tuple[Operation, float]]:
-    """Yield each SQL operation with the time until which its result is taken to hold, usually the next one's start.
+    """Yield (SQL operation, end of the period that its result stands for), which is usually the next one's start.
 
-    If operations are far apart (`window.polled`), a success holds until its own completion if the previous operation
-    failed or took longer than `limit` (s), and otherwise for no time at all.
+    If operations are far apart (`window.polled`), a success stands for a period of zero length. If the previous
+    operation failed or took longer than `limit` (s), it stands for its own duration instead.
     """
     was_degraded = False
     for op, next_start in zip(operations, [*(op.invoked for op in operations[1:]), window.until], strict=True):

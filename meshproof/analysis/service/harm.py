@@ -19,7 +19,10 @@ from meshproof.model.verdict import Finding
 
 
 def describe_harm(plan: Plan, outage: Outage, earlier: Sequence[Outage]) -> str:
-    """Describe an outage's worst harm to the database, or return "". Lost writes of `earlier` outages count too."""
+    """Describe an outage's worst effect: data anomaly, exceeded RTO or rejoin budget, or degraded service; "" if none.
+
+    Lost writes of the `earlier` outages count too.
+    """
     anomalies, _ = history_findings([*earlier, outage])
     if anomalies:
         return f"a write was lost or data was inconsistent in the outage {outage.name}"

@@ -130,7 +130,10 @@ def check_standbys(database: Database, *, same_timeline: bool = True) -> Finding
 
 
 def check_links(plan: Plan, database: Database) -> Verdict:
-    """DB-FORM-010: verify the connections between the nodes, except those that were replaced."""
+    """Verify that each database node has a healthy connection to every other, or to the primary (DB-FORM-010).
+
+    Nodes that were replaced are left out.
+    """
     nodes = {node.name: node for node in database.nodes}
     known = {(link.source, link.target): link for link in database.links}
     pairs: defaultdict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
@@ -244,7 +247,10 @@ def _check_uncounted_ranges(database: Database, dead: Set[str]) -> Findings:
 
 
 def _possibly_uncounted_ranges(database: Database) -> Iterator[Finding]:
-    """Yield a gap for ranges whose nodes all lack a liveness record and gauges, and so may be dead."""
+    """Yield an inconclusive finding for ranges with replicas only on nodes that have no liveness record or metrics.
+
+    These nodes may be dead, and then no metric counts the ranges as unavailable.
+    """
     unknown = {node.name for node in database.nodes if node.live is None} - {count.node for count in database.counts}
     for unit in database.placement if unknown else ():
         if not unit.dropped and unknown.issuperset(replica.node for replica in unit.replicas):
@@ -252,9 +258,10 @@ def _possibly_uncounted_ranges(database: Database) -> Iterator[Finding]:
 
 
 def _as_only_symptom(breaker: Finding) -> Finding:
-    """Return the finding about a tripped replica circuit breaker as an advisory, for when it is the only symptom.
+    """Return the finding about a tripped replica circuit breaker, downgraded to an advisory.
 
-    A replica that merely awaits removal also trips its breaker (CockroachDB issue 104567).
+    Use it if there is no other symptom: a replica that merely awaits removal also trips its breaker (CockroachDB issue
+    104567).
     """
     return replace(
         breaker,
@@ -320,7 +327,10 @@ def count_leaderless(nodes: Sequence[RangeSample | ReplicationCount]) -> int | N
 
 
 def check_canaries(plan: Plan, results: Sequence[CanaryResult]) -> Findings:
-    """Check that every canary succeeded from every region. A query that the server rejects is a gap."""
+    """Check that each of the user's canary queries succeeded from every region.
+
+    A query that was not run, or that the server rejects, is inconclusive and not a violation.
+    """
     by_client = {(result.name, result.region): result for result in results}
     expected = "its canaries to succeed"
     found = Findings()

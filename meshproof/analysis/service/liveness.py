@@ -130,7 +130,10 @@ class _Sources:
         return Member(name, region, node, liveness, worst.reason, worst.detail)
 
     def possibly_in(self, member: Member, pod: PlannedMember) -> Member:
-        """Return a member whose pod is unknown, with the liveness of the candidate `pod` if that is worse."""
+        """Return `member` with its liveness lowered to that of `pod`, if it may run in that pod and that is worse.
+
+        It is meant for a database member whose pod is unknown.
+        """
         signs = (*self._of_pod(pod), *self._of_replies(pod)) if member.region in ("", pod.region) else ()
         for sign in signs:
             if sign.liveness > member.liveness:
@@ -144,7 +147,11 @@ class _Sources:
             yield Sign(Liveness.UNKNOWN, "unreachable, and may be lost")
 
     def _of_liveness(self, pod: PlannedMember | None, live: bool | None) -> Iterator[Sign]:
-        """Yield DEAD if a member's liveness record says so, or UNKNOWN if there is none and no other sign of life."""
+        """Yield DEAD if a member's liveness record (`live`) is False, or UNKNOWN if there is no record (None).
+
+        UNKNOWN is not yielded if the pod's health endpoint replies 200 or, without a database status, if the pods of
+        its region were listed.
+        """
         if live is False:
             yield Sign(Liveness.DEAD, "down")
         elif live is None and not (pod and self._is_vouched_for(pod)):
@@ -201,10 +208,10 @@ def pod_sign(pod: DatabasePod) -> Sign | None:
 
 
 def conclusive_replies(database: Database, region: str) -> Sequence[HealthResponse]:
-    """Return the health endpoint replies of a region's database pods; none if only their HTTP port is at fault.
+    """Return the health endpoint replies of a region's database pods, or none if only the HTTP port seems broken.
 
-    CockroachDB's HTTP port is at fault (DB-FORM-004) if no node answers on it, and nothing shows that the region's SQL
-    port is silent too.
+    CockroachDB's HTTP port seems broken (DB-FORM-004) if no node of the region answers on it, while the region's SQL
+    port is not known to be silent. The replies then say nothing about the nodes' health.
     """
     replies = [reply for reply in database.health if reply.region == region]
     answers = any(reply.status is not None and reply.status not in REJECTED_REQUEST for reply in replies)

@@ -69,9 +69,10 @@ def measure_service(plan: Plan, baseline: Samples, samples: Samples, window: Win
 def check_service(
     plan: Plan, indicators: Iterable[Indicator], about: Callable[[str], str] = lambda subject: subject
 ) -> Findings:
-    """Return violations for crashes and for symptoms whose total time exceeds the RTO.
+    """Return violations for database crashes, and for symptoms whose total time exceeds the RTO.
 
-    A symptom that was not observable, may exceed the RTO or persists at the end is a gap.
+    A symptom that was not observable, may exceed the RTO or persists at the end is reported as inconclusive.
+    `about` turns an indicator's subject into the subject of its finding.
     """
     budget = plan.budgets.rto.total_seconds()
     found = Findings()

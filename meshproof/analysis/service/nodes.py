@@ -107,7 +107,7 @@ def _majority(snapshot: _Snapshot[RangeSample]) -> list[RangeSample]:
 
 
 def _sum(gauge: str, snapshot: _Snapshot[RangeSample]) -> int | None:
-    """Return the sum of a gauge over the surviving nodes. If it is 0 and a node was not read, return None."""
+    """Return a metric's sum over the surviving regions' database nodes; None if it is 0 but a node was not read."""
     values = [getattr(sample, gauge) for sample in _by_node(snapshot.surviving)]
     total: int = sum(filter(None, values))
     if total:
@@ -178,9 +178,10 @@ def _count_crashes(baseline: Sequence[PodSample], samples: Sequence[PodSample], 
 
 
 def _indicator(kind: Kind, subject: str, what: str, levels: Levels, window: Window) -> Indicator:
-    """Build the indicator of a symptom from its count at each poll. A symptom in only one poll lasts 0 s.
+    """Return how long a symptom lasted, from `levels`: the (time, number of affected ranges, nodes or pods) per poll.
 
-    A symptom lasts from the first to the last of the consecutive polls that show it.
+    `what` names the things counted. A symptom lasts from the first to the last of the consecutive polls that show it,
+    so one in a single poll lasts 0 s.
     """
     allowed = RESTARTING if kind is Kind.REDUNDANCY else 0
 

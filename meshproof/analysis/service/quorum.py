@@ -96,13 +96,13 @@ class QuorumCount:
 
     @cached_property
     def needs_unready(self) -> list[Placement]:
-        """The ranges that may have a quorum now, but have none without the members that are not ready."""
+        """The ranges that may have a quorum now, but would lose it if the unready database members stopped."""
         serving = (voters for voters in self._units if self._serves(self._possible, voters))
         return self._select(voters for voters in serving if not self._serves(self._may_stay, voters))
 
     @cached_property
     def is_next_loss_known(self) -> bool:
-        """Whether `losses` is complete: no range's quorum without the unready members is possible but unproven."""
+        """Whether `losses` is complete: for every range, it is known if it keeps a quorum when unready members stop."""
         serving = (voters for voters in self._units if self._serves(self._may_stay, voters))
         return all(self._serves(self._known_to_stay, voters) for voters in serving)
 

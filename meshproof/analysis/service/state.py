@@ -160,7 +160,7 @@ class DatabaseState:
 
     @property
     def is_next_loss_known(self) -> bool:
-        """Whether `losses` is known to be complete, so that no other single loss costs a quorum."""
+        """Whether `losses` is known to list every failure of one member or region that would cost a quorum."""
         return self._has_placement and self._count.is_next_loss_known
 
     @property
@@ -274,7 +274,7 @@ class DatabaseState:
 
 
 def _failed_requests(database: Database) -> Iterator[Obstacle]:
-    """Yield the statements and logins that have failed, other than by the server's rejection of the user."""
+    """Yield an `Obstacle` for each failed SQL statement or login, unless the server merely rejected the user."""
     for gap in database.gaps:
         if gap.shows_fault:
             yield Obstacle(f"{gap.subject}: {gap.error}", is_fault=True)
@@ -288,9 +288,9 @@ def _describe(finding: Finding) -> str:
 
 
 def decide_writes(earlier: DatabaseCondition, state: DatabaseState) -> DatabaseCondition:
-    """Return the database condition that decides whether the run may write: it may not if that is degraded.
+    """Return the `earlier` database condition, or a degraded one if the new `state` is the first to show a fault.
 
-    It is `earlier`, unless `earlier` is not degraded and the new `state` has a fault. Then it is degraded by the fault.
+    The run may write to the database only if the result is not degraded.
     """
     if earlier.degraded or not state.fault:
         return earlier

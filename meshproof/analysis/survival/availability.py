@@ -111,7 +111,10 @@ def worst_stall(outage: Outage, region: str, work: AccessType, since: float, unt
 
 
 def _longest_table_stall(outage: Outage, region: str, since: float, until: float) -> float:
-    """Return the longest stall (s) of one table for a region's clients. The other tables would hide it."""
+    """Return the longest time (s) in a window that a region's clients waited for a success on any single table.
+
+    Each table is measured separately, because successes on other tables would hide the stall.
+    """
     tables = by_data((op for op in outage.operations if not op.declined), region)
     return max((longest_stall(operations, since, until) for operations in tables.values()), default=0.0)
 
@@ -291,7 +294,7 @@ def format_context(outages: Sequence[Outage]) -> str:
 
 
 def is_error(operation: Operation) -> bool:
-    """Return whether an operation is indeterminate, or failed other than on its precondition."""
+    """Return whether a SQL operation failed or has an unknown result. A compare-and-set mismatch is not an error."""
     return operation.result is not OperationResult.OK and not operation.declined
 
 

@@ -134,7 +134,11 @@ def spared_canaries(plan: Plan, impact: Impact) -> set[str]:
 
 
 def check_user_data(plan: Plan, outages: Iterable[Outage]) -> UserDataFindings:
-    """Compare the RTO of the canaries in the surviving regions with the prediction and the budget."""
+    """Check that the user's canary queries resumed within the RTO in the surviving regions of each outage.
+
+    Canaries whose databases were predicted to lose quorum cause no violation. An accepted quorum loss is reported as
+    inconclusive, or as a remark if the data need not survive.
+    """
     found = UserDataFindings()
     for outage in outages:
         if outage.impact is not None:
@@ -144,7 +148,7 @@ def check_user_data(plan: Plan, outages: Iterable[Outage]) -> UserDataFindings:
 
 
 def _check_accepted_loss(outage: Outage, impact: Impact, found: UserDataFindings) -> None:
-    """Add a gap to `found` for a quorum loss that the user accepted.
+    """Add an inconclusive finding to `found.gaps` if the outage had a quorum loss that the user accepted.
 
     If all the affected data is in `database.single_region`, and so need not survive, add only a remark.
     """

@@ -90,7 +90,10 @@ def conclude_outages(
 
 
 def outage_gaps(outage: Outage, *parts: str) -> list[Finding]:
-    """Return an outage's gaps: missing timeline events, unread fields in `parts`, and signs of a partial fault."""
+    """Return findings that make an outage inconclusive: missing timeline events, failed reads, or a partial fault.
+
+    `parts` names the fields of the outage's record, besides "events", whose failed reads count.
+    """
     absent = [
         Finding(
             outage.about(), "a complete timeline", _MISSING.get(milestone, f"no {milestone.value!r} event recorded")
@@ -148,9 +151,10 @@ def _crossing_probes(outage: Outage, since: float, until: float) -> Iterator[str
 
 
 def _unproven_cuts(outage: Outage, effective: float, healing: float) -> Iterator[str]:
-    """Describe the pairs of regions across the partition between which no open connection was seen to stall.
+    """Yield a message for each pair of regions across a partition between which no open connection was seen to stall.
 
-    One direction suffices, because the runner may have no access to the partitioned region.
+    The stall must be seen between the times `effective` and `healing`. One direction suffices, because the runner may
+    have no access to the partitioned region.
     """
     paths = _paths_across(outage)
     if not paths:
@@ -167,9 +171,10 @@ def _unproven_cuts(outage: Outage, effective: float, healing: float) -> Iterator
 
 
 def complete_outages(outages: Iterable[Outage], gaps: list[Finding], *parts: str) -> Iterator[Outage]:
-    """Yield the outages whose records are complete enough to evaluate, and append the gaps of all to `gaps`.
+    """Yield the outages whose records are complete enough to evaluate, and append inconclusive findings to `gaps`.
 
-    Refused operations and unobserved intervals are gaps too, but their outage is still evaluated: see `excused_time`.
+    `parts` names the fields of a record that must have been read. Refused operations and unobserved intervals are
+    appended too, but their outage is still yielded: see `excused_time`.
     """
     for outage in outages:
         unknown = outage_gaps(outage, *parts)
@@ -272,7 +277,10 @@ def _anomalies(outage: Outage, outages: Sequence[Outage]) -> Sequence[Anomaly]:
 
 
 def _finals_of(outage: Outage, outages: Sequence[Outage]) -> list[Operation]:
-    """Return an outage's final reads and later rereads of its keys, renumbered to be unique."""
+    """Return the reads that verify an outage's writes: its final reads, and rereads of its keys in other `outages`.
+
+    The rereads get new operation numbers, so that the numbers stay unique.
+    """
     keys = {operation.key for operation in outage.operations}
     rereads = [read for other in outages if other is not outage for read in other.rereads if read.key in keys]
     last_number = max((operation.number for operation in (*outage.operations, *outage.finals)), default=0)

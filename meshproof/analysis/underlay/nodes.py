@@ -180,7 +180,7 @@ class PortPlan:
 
     @property
     def gaps(self) -> list[Finding]:
-        """A gap for each mesh control plane that has no address to probe."""
+        """An inconclusive finding for each region whose clustermesh-apiserver has no NodePort or load balancer."""
         return [
             Finding(
                 ClusterRef(region),
@@ -310,7 +310,7 @@ def _connections(
 
 
 def may_reset_session(spec: PortProbeSpec, inventory: Inventory, configuration: MeshConfiguration) -> bool:
-    """Return whether a probe may reach BIRD from the address of a peer that needs no password.
+    """Return whether a port probe could reset a BGP session, by connecting from a passwordless peer's address.
 
     With graceful restart, BIRD takes such a connection for a restart of the peer, and drops the Established session.
     See findings/bird-port-check-resets-the-session.sh.

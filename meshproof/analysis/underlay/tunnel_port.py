@@ -12,7 +12,10 @@ from meshproof.model.verdict import Finding, Setting
 
 
 def unplanned_tunnel_port(plan: Plan, tunnels: Iterable[Datapath | TunnelInterface]) -> Setting | None:
-    """Return the CNI setting that gives one cluster a wrong tunnel port while another has the planned; or None."""
+    """Return the CNI setting of a cluster whose tunnel uses a UDP port other than the planned one; else None.
+
+    The result is also None if no cluster uses the planned port.
+    """
     planned = plan.tunnel_port
     ports = {(tunnel.region, tunnel.port) for tunnel in tunnels if tunnel.port}
     conforming = {region for region, port in ports if port == planned}

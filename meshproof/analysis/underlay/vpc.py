@@ -118,7 +118,10 @@ def longest_prefix_matches(
 def route_tables(
     plan: Plan, networks: CloudNetworks, *, pods: bool = False
 ) -> tuple[list[tuple[RegionPlan, RouteTable]], list[Finding]]:
-    """Return the tables of the node and, optionally, pod subnets, and a violation for each subnet without one."""
+    """Return (region, route table) pairs for the node subnets, and a violation for each subnet without a route table.
+
+    With `pods`, the pod subnets are included.
+    """
     tables, violations = {}, []
     observed = {table.region for table in networks.route_tables}
     for region in (region for region in plan.regions if region.name in observed):
@@ -141,7 +144,7 @@ def _missing_route_table(networks: CloudNetworks, region: RegionPlan, subnet: IP
 
 
 def cloud_gaps(plan: Plan, networks: CloudNetworks, *parts: str) -> list[Finding]:
-    """Return the gaps in route tables and in the named fields of the cloud facts."""
+    """Return inconclusive findings for the route tables, and the fields `parts` of `networks`, that were not read."""
     seen = {table.region for table in networks.route_tables}
     return gap_findings(networks.gaps, "route_tables", *parts) + missing_region_gaps(plan, seen, "its route tables")
 

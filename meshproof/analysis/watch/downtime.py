@@ -87,7 +87,10 @@ class Totals:
     slowest: Performance = field(default_factory=Performance)
 
     def add(self, plan: Plan, record: Outage, since: float, replacements: Mapping[str, Sequence[Interval]]) -> float:
-        """Add a record's samples after `since`, except during probe pod replacements; return its worst downtime (s)."""
+        """Add the samples of a watch record after `since` to the totals, and return the longest downtime (s).
+
+        `replacements` has, by region, the intervals in which its probe pod was being replaced. They are no downtime.
+        """
         lost = {region.name: _expected_downtime(plan, record, region.name) for region in plan.regions}
         silent = {region: _silent_intervals(record, region, since) for region in lost}
         for region in lost:
@@ -165,7 +168,10 @@ def _dns_attempts(plan: Plan, record: Outage) -> Iterator[tuple[tuple[str, str],
 
 
 def _times_without_pods(record: Outage, region: str, margin: float) -> list[float]:
-    """Return the sorted times at which a region's DNS had no database address and no database node there answered."""
+    """Return the sorted times at which a region's DNS had no database address and no database node there answered.
+
+    Each period without an answer is extended by `margin` seconds at its end.
+    """
     empty = [sample.at for sample in record.names if sample.region == sample.remote == region and not sample.addresses]
     if not empty:
         return []

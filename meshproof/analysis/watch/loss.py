@@ -32,7 +32,10 @@ class Loss:
 
 
 def find_loss(record: Outage, region: str, replacements: Sequence[Interval]) -> Loss | None:
-    """Return a region's first loss seen by `meshproof watch`, or None. Probe pod `replacements` are no evidence."""
+    """Return the first period in which `meshproof watch` saw a region, or its database, stop answering; or None.
+
+    Failures during `replacements`, the intervals in which a probe pod was being replaced, are ignored.
+    """
     (end,) = record.times(Milestone.ENDED)
     inbound = [path for path in record.paths if path.target == region]
     dropped = [path.at for path in inbound if not path.answered and not is_within(path.at, replacements)]
@@ -94,7 +97,10 @@ def database_answers(record: Outage, region: str) -> list[float]:
 
 
 def _unready_times(record: Outage, region: str) -> list[float]:
-    """Return the times at which a region's database was unready, and its monitor was sampling within about 1 s."""
+    """Return the times at which a region's database was not ready.
+
+    A time counts only if the region's network monitor took a sample within about 1 s of it.
+    """
     observed = {int(path.at) + step for path in record.paths if path.source == region for step in (-1, 0, 1)}
     return [
         sample.at

@@ -200,7 +200,10 @@ def _require_compatible_options(
 def _print_manifest(
     manifests: Sequence[list[KubeObject]], warning: list[str], choices: str, *, has_network_policies: bool
 ) -> None:
-    """Print the manifest that all regions share, with the warning as its header."""
+    """Print the RBAC manifest as YAML below the `warning` comment, given one list of objects per region.
+
+    If the regions' manifests differ, raise UsageError, whose message offers the regions in `choices`.
+    """
     first, *others = manifests
     if any(other != first for other in others):
         raise click.UsageError(f"The manifest differs by region. Pass --apply, or --region with {choices}.")
@@ -290,7 +293,10 @@ def _revoke(handles: Sequence[ClusterHandle], account: manifest.Account) -> None
 
 
 def _timer_traffic(fleet: Fleet) -> set[tuple[str, Direction]] | None:
-    """Return the (namespace, direction) that the disruptor's network policies must allow; None for the verifier."""
+    """Return the (namespace, direction) of the only traffic that network policies must allow for outages.
+
+    It is egress from the outage namespace. The result is None if the fleet may not be disrupted.
+    """
     return {(fleet.outage_namespace, Direction.EGRESS)} if Capability.DISRUPTION in fleet.capabilities else None
 
 

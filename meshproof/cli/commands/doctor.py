@@ -249,7 +249,7 @@ def _check_file(environment: Environment, fleet: Fleet, gate: Gate) -> Iterator[
 
 
 def _prediction(row: RequirementResult) -> tuple[str, str]:
-    """Return whether a run would test a requirement, as a key of `_HEADINGS`, and the reason."""
+    """Return (status, reason) for a requirement: "tested", "conditional", "not-tested" or "not-applicable", and why."""
     if row.verdict is Outcome.MET:
         return "conditional" if row.remarks else "tested", "; ".join(row.remarks)
     return "not-applicable" if row.verdict is Outcome.NOT_APPLICABLE else "not-tested", row.reason
@@ -258,9 +258,9 @@ def _prediction(row: RequirementResult) -> tuple[str, str]:
 def predict_answers(
     results: RunResults, plan: Plan, access: Collection[Capability] | None = None, file: str = FILE
 ) -> tuple[AnswerEntry, ...]:
-    """Return the report's answers as predicted for a run without violations.
+    """Return the answers that the report's summary questions would get in a run without violations.
 
-    A requirement counts as not tested if it is tested only under a condition that just a real run can observe.
+    A requirement counts as not tested if only a real run can tell whether it would be tested.
     """
     rows = tuple(
         replace(row, verdict=Outcome.NOT_TESTED, reason="; ".join(row.remarks)) if row.remarks else row

@@ -77,7 +77,10 @@ def probe(file: Path, source: str, target: str, expect: Literal["open", "closed"
 
 
 def _probe_and_print(clusters: Clusters, cleanup: ExitStack, *, labels: Mapping[Outcome, str]) -> Outcome:
-    """Probe the plan's only flow from each region and print it; return the worst outcome. Raises ProbeError."""
+    """Probe the plan's only flow from each region, print the results and return the worst outcome.
+
+    `labels` has the word to print for each outcome. Raises ProbeError.
+    """
     plan, probes_on = clusters.fleet.plan, cleanup.enter_context(probe_pods(clusters))
     prober = FlowProber(clusters, probes_on)
     flows, policies = prober.probe(timedelta(0), cleanup), read_policies(clusters)

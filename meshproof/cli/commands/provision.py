@@ -173,7 +173,10 @@ def _load_pipeline(file: str) -> Pipeline:
 
 
 def _version_notes(pipeline: Pipeline, today: date) -> dict[str, str]:
-    """Return, by label, warnings about the Kubernetes release and what it needs of the hosts. Values may be ""."""
+    """Return notes on the Kubernetes release under the keys "unsupported", "untested" and "hosts need".
+
+    They cover its end of life, its use with the pinned CNI, and its host requirements. A note may be "" or absent.
+    """
     settings, chart = pipeline.settings, pinned_cni_chart(pipeline.environment)
     release = release_of(settings.kubernetes_version)
     notes = {"unsupported": end_of_life_warning(release, today)}

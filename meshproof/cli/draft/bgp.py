@@ -17,7 +17,10 @@ _Speaker = tuple[Survey, MeshConfiguration]
 
 
 def relate_bgp(surveys: Sequence[Survey]) -> None:
-    """Compare the clusters' BGP settings, and replace drafted values that suggest an unfinished set-up, with a note."""
+    """Adjust the drafted ASNs, BGP topology and `services_routed` where the clusters' BGP set-up looks unfinished.
+
+    The clusters are compared with each other, and a note records the assumed values.
+    """
     speakers = [(survey, survey.bgp) for survey in surveys if survey.bgp]
     _complete_as_numbers(speakers)
     _complete_reflectors([survey for survey, _ in speakers])
@@ -77,7 +80,11 @@ def _complete_reflectors(surveys: Sequence[Survey]) -> None:
 
 
 def _complete_service_routes(speakers: Sequence[_Speaker]) -> None:
-    """Draft `services_routed` for all clusters if at least half advertise their Service CIDR, or one uses another's."""
+    """Set `services_routed` in every cluster's draft if the mesh seems meant to route Service CIDRs.
+
+    It does if at least half of the clusters advertise their Service CIDR, or one cluster uses another's. Nothing is set
+    if the clusters' Service addresses overlap.
+    """
     surveys = [survey for survey, _ in speakers]
     pairs = [(one.used.get(SERVICES, ()), other.used.get(SERVICES, ())) for one, other in combinations(surveys, 2)]
     if any(overlaps(one, *other) for one, other in pairs):

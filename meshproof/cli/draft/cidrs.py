@@ -79,7 +79,10 @@ def read_node_blocks(survey: Survey) -> None:
 
 
 def record_blocks(survey: Survey, blocks: list[IPv4Network], source: str) -> None:
-    """Record the nodes' IPAM blocks, and --cluster-cidr as the pod CIDR if it contains them all."""
+    """Store the nodes' IPAM blocks and their size in the survey. `source` says where they were read.
+
+    If --cluster-cidr contains all the blocks, it is stored as the pod CIDR.
+    """
     if blocks:
         survey.used[PODS] = blocks
         survey.region["block_size"] = observed(mode(block.prefixlen for block in blocks), source)
@@ -202,7 +205,10 @@ def _interleaved(own: Sequence[IPv4Network], others: Sequence[IPv4Network]) -> b
 
 
 def _foreign(surveys: Sequence[Survey], survey: Survey, key: str) -> list[IPv4Network]:
-    """Return the networks that a cluster's estimated CIDR must not overlap, leaving out those it may share."""
+    """Return the networks in use that the estimate of a cluster's node, pod or service CIDR (`key`) must not overlap.
+
+    Networks that the cluster may share with others are left out.
+    """
     own = {NODES, PODS} if _allocates_per_pod(survey) and key != SERVICES else {key}
     return [
         cidr

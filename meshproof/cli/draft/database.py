@@ -31,7 +31,9 @@ ETCD_PORT = 2379
 
 
 def read_database(survey: Survey, wanted: Sequence[str]) -> None:
-    """Find a cluster's database, and store its settings and pods. `wanted` has NAMESPACE[/SERVICE]; empty for any.
+    """Find a cluster's database, and store its settings and pods in the survey.
+
+    `wanted` lists the acceptable databases as NAMESPACE[/SERVICE]. If it is empty, any database is accepted.
 
     Raises:
         ProvisionError: several databases match, or none matches `wanted`.

@@ -104,7 +104,10 @@ def _lacks_forwarding(survey: Survey) -> bool:
 
 
 def _served_domain(corefile: Corefile, preferred: Sequence[str]) -> str | None:
-    """Return the first domain that the kubernetes plugin answers for, possibly after a rewrite."""
+    """Return the cluster domain that CoreDNS's kubernetes plugin answers for, possibly after a rewrite; or None.
+
+    The `preferred` domains are tried first, and then the plugin's own zones.
+    """
     own = (
         zone for block in corefile.blocks for line in block.all("kubernetes") for zone in line.arguments or block.zones
     )

@@ -40,7 +40,10 @@ def assumed(value: object, reason: str) -> Entry:
 
 
 def merge(by_context: Mapping[str, Entries]) -> Entries:
-    """Return each key's most common value among the clusters that have the key. Its comment lists any others."""
+    """Merge the clusters' entries into one mapping, in which each key has its most common value.
+
+    The entry's comment names the clusters with a different value. Clusters that lack a key are ignored for it.
+    """
     merged = {}
     for key in dict.fromkeys(key for entries in by_context.values() for key in entries):
         found = {context: entries[key] for context, entries in by_context.items() if key in entries}

@@ -89,7 +89,10 @@ def _narrow(fitted: PolicyDraft, required: RequiredConnections, flow: AllowedFlo
 
 
 def _partly_closed(required: RequiredConnections, role: str, targets: tuple[str, ...], port: int) -> Iterator[str]:
-    """Yield a note if policy denies a role a database port from only some regions: `policy.allow` cannot state that."""
+    """Yield a note if network policy denies a role's pods a database port in `targets` from some source regions.
+
+    The note says that `policy.allow` cannot express such a denial.
+    """
     pairs = product(_regions(required), targets)
     if denied := [f"{a} to {b}" for a, b in pairs if _is_closed(required, role, [a], b, port)]:
         yield (

@@ -48,7 +48,7 @@ class ClusterPolicies:
         return {direction for match in self.matches for direction in _directions(*match)}
 
     def selects_by(self, key: str) -> bool:
-        """Return whether a policy would no longer select a database pod that lacked this label."""
+        """Return whether some network policy selects a database pod only as long as the pod has the label `key`."""
         for snapshot, pod in self.matches:
             others = {name: value for name, value in pod.labels.items() if name != key}
             if not _directions(snapshot, replace(pod, labels=others)):

@@ -77,7 +77,10 @@ def _has_proxy(pod: KubeObject) -> bool:
 
 
 def _advertises_external_address(survey: Survey) -> bool:
-    """Return whether the database advertises an external address, or exposes each pod and has one in its --join."""
+    """Return whether the database's nodes seem to reach each other at addresses outside cluster DNS.
+
+    They do if a node advertises such an address, or if --join has one and each pod is exposed separately.
+    """
     if _is_external(survey, start_flag(survey, "--advertise-host", "--advertise-addr")):
         return True
     by_locality = start_flag(survey, "--locality-advertise-addr").split(",")  # each is TIER=VALUE@ADDRESS

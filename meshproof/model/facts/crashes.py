@@ -44,7 +44,7 @@ class PodCrashes:
 
 @dataclass(frozen=True)
 class Crashes(FactFamily):
-    """The fact family "crashes". It is empty for a recording that is older than the family."""
+    """The recent container crashes of the database and CNI pods. Empty in recordings that predate these facts."""
 
     pods: tuple[PodCrashes, ...] = ()
     gaps: tuple[Gap, ...] = ()

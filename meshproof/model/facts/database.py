@@ -100,7 +100,7 @@ class Gateway:
     shows_fault: bool = False
 
     def with_error(self, message: str, code: str) -> Self:
-        """Return a copy with this error message and SQLSTATE, or the same result if it already has an error."""
+        """Return a copy with this error message and SQLSTATE, or `self` if it already has an error."""
         return self if self.detail else replace(self, detail=message, code=code)
 
 
@@ -159,12 +159,12 @@ class Placement:
 
     @property
     def owners(self) -> tuple[str, ...]:
-        """All owners with data in this unit."""
+        """The tables and system areas, such as "meta", with data in these ranges: `owner` and `shared_with`."""
         return (self.owner, *self.shared_with)
 
     @property
     def databases(self) -> frozenset[str]:
-        """The SQL databases of its owners."""
+        """The names of the SQL databases that have data in these ranges, as taken from `owners`."""
         return frozenset(split_owner(owner)[0] for owner in self.owners)
 
 
@@ -292,7 +292,7 @@ class HealthResponse:
     first: str = ""
 
     def describe(self) -> str:
-        """Return the status with the error and, after a repetition, the first attempt."""
+        """Return the HTTP status and error as text, with the first attempt's result if the request was repeated."""
         status = str(self.status or "no response")
         result = self.detail if status in self.detail else ": ".join(filter(None, (status, self.detail)))
         if self.first == result:
@@ -310,7 +310,7 @@ class ZoneConfiguration:
 
 @dataclass(frozen=True)
 class Database(FactFamily):
-    """The fact family "database".
+    """The observed state of the database: its members, connections, replica placement and query results.
 
     Attributes:
         engine: COCKROACHDB or POSTGRESQL.

@@ -24,12 +24,15 @@ def describe_nodes(nodes: Collection[NodeKey], inventory: Inventory) -> Subject:
 
 
 def describe_node_path(sources: Collection[NodeKey], targets: Collection[NodeKey], inventory: Inventory) -> PathRef:
-    """Refer to the paths from one set of nodes to another."""
+    """Return a finding's subject for the paths between two sets of nodes: "SOURCES -> TARGETS"."""
     return PathRef(describe_nodes(sources, inventory), describe_nodes(targets, inventory))
 
 
 def with_coverage(verdict: Verdict, inventory: Inventory) -> Verdict:
-    """Return a met verdict with a note on the nodes that it does not cover: those down or without a probe pod."""
+    """Return a met verdict with a note on the nodes that it does not cover: those down or without a probe pod.
+
+    Any other verdict is returned unchanged.
+    """
     uncovered = (excluded.node for excluded in inventory.excluded_nodes if excluded.is_down or excluded.problem)
     names = [NodeRef(node.region, node.name) for node in uncovered]
     if verdict.outcome is not Outcome.MET or not names:
@@ -39,7 +42,7 @@ def with_coverage(verdict: Verdict, inventory: Inventory) -> Verdict:
 
 
 def gap_findings(gaps: Iterable[Gap], *parts: str) -> list[Finding]:
-    """Convert gaps to findings.
+    """Return a finding for each fact that could not be observed (a `Gap`) and that affects one of `parts`.
 
     Args:
         gaps: the gaps of a fact family.
@@ -53,7 +56,10 @@ def gap_findings(gaps: Iterable[Gap], *parts: str) -> list[Finding]:
 
 
 def node_gap(node: Node, what: str, gaps: Iterable[Gap]) -> Finding:
-    """Return the gap finding for a node on which `what` was not observed, with its own or its region's error."""
+    """Return a finding which says that `what` was not observed on a node.
+
+    The error in it comes from the node's own entry in `gaps`, or else from the first entry of its region.
+    """
     regional = [gap for gap in gaps if gap.region == node.region]
     own = [gap for gap in regional if gap.node == node.name]
     gap = next(iter(own or regional), Gap(node.region, what, "nothing was observed"))
@@ -63,7 +69,7 @@ def node_gap(node: Node, what: str, gaps: Iterable[Gap]) -> Finding:
 def missing_node_gaps(
     nodes: Iterable[Node], observed: Container[NodeKey], what: str, gaps: Collection[Gap]
 ) -> list[Finding]:
-    """Return a gap finding for each node that is not in `observed`. `what` names the missing facts."""
+    """Return a finding that `what` was not observed, for each node not in `observed`. `gaps` supply the errors."""
     return [node_gap(node, what, gaps) for node in nodes if (node.region, node.name) not in observed]
 
 
@@ -74,10 +80,10 @@ def describe_endpoint(endpoint: ProbeEndpoint) -> Subject:
 
 
 def remote_ref(plan: Plan, name: str) -> Subject:
-    """Return a finding's subject for a cluster's name in the mesh, located in its region if the plan has it."""
+    """Return a cluster's mesh name as a finding's subject, located in the planned region with that name, if any."""
     return Subject(name, *(RegionRef(region.name) for region in plan.regions if mesh_name(region) == name))
 
 
 def describe_config(plan: Plan, config: RemoteClusterConfig) -> Subject:
-    """Describe the configuration that one cluster has for another."""
+    """Return a finding's subject for a cluster's settings for a remote one: "REGION: configuration for REMOTE"."""
     return ObjectRef(config.region, "configuration for ") + remote_ref(plan, config.remote)

@@ -40,13 +40,13 @@ class Gap:
 
     @classmethod
     def of(cls, region: str, subject: str, error: object, parts: tuple[str, ...] = (), node: str = "") -> Gap:
-        """Return a gap for `subject`, caused by an exception or an error message."""
+        """Return the record that `subject` could not be observed because of `error`, an exception or a message."""
         shows_fault = isinstance(error, MeshproofError) and error.shows_fault
         return cls(region, subject, str(error), parts, gap_reason(error), node, shows_fault=shows_fault)
 
     @classmethod
     def of_node(cls, region: str, node: str, what: str, error: object, parts: tuple[str, ...] = ()) -> Gap:
-        """Return the gap that an error leaves on one node, with the subject "node NODE: WHAT"."""
+        """Return the record that `error` prevented observing `what` on a node. Its subject is "node NODE: WHAT"."""
         return cls.of(region, f"node {node}: {what}", error, parts, node)
 
     def as_finding(self) -> Finding:
@@ -99,18 +99,21 @@ class FactFamily:
         return select_gaps(self.gaps, *parts)
 
     def gaps_naming(self, *parts: str) -> list[Gap]:
-        """Return the gaps limited to one of these parts, not those of the whole family. Raises as `gaps_in`."""
+        """Return the gaps whose `parts` include one of these. Raises ValueError for an unknown part.
+
+        Unlike `gaps_in`, it leaves out the gaps that name no part and so affect all facts of the family.
+        """
         return [gap for gap in self.gaps_in(*parts) if gap.parts]
 
 
 class FamilyGaps(tuple[Gap, ...]):
-    """The tuple in `FactFamily.gaps`. It knows its family, so that part names are validated even without gaps."""
+    """The tuple type of `FactFamily.gaps`. It keeps the `family` class, to validate part names even when empty."""
 
     family: type[FactFamily]
 
 
 def select_gaps(gaps: Iterable[Gap], *parts: str) -> list[Gap]:
-    """Return the gaps that affect one of the parts, or all gaps if none is named.
+    """Return the gaps (unobserved facts) that affect one of the `parts` of their `FactFamily`; all if none is named.
 
     Raises:
         ValueError: the family has no such part.

@@ -153,11 +153,11 @@ class Inventory(FactFamily):
 
     @property
     def unlisted_regions(self) -> set[str]:
-        """The regions of the unreachable clusters, of which no node is known."""
+        """The regions whose cluster is unreachable and that have no node in `nodes`."""
         return {cluster.region for cluster in self.unreachable} - {node.region for node in self.nodes}
 
     def in_listed_regions(self, gaps: Iterable[Gap]) -> list[Gap]:
-        """Return the gaps except those of the unreachable regions of which no node is known.
+        """Return `gaps` without those in `unlisted_regions`: regions that are unreachable and have no known node.
 
         A check that ignores those regions passes the result to `conclude` as `reference_gaps`.
         """

@@ -357,13 +357,16 @@ class PortScan:
 
     @property
     def lossy(self) -> bool:
-        """Whether the controls suggest that an open port may have lost its SYN in every pass."""
+        """Whether packet loss was so high that the scan may have missed an open port in every pass.
+
+        The loss is measured with control SYNs that are sent during each pass.
+        """
         return bool(self.loss) and prod(lost / sent for lost, sent in self.loss) > MAX_SCAN_LOSS
 
 
 @dataclass(frozen=True)
 class WitnessProbe:
-    """The probe of a flow that a rule allows and the intent does not list.
+    """The probe of a connection that a network policy rule allows, but the declared policy intent does not list.
 
     Attributes:
         region: the cluster that has the rule.

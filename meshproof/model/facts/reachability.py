@@ -158,27 +158,27 @@ class ProbeSelection:
 
     @cached_property
     def source(self) -> Sequence[int]:
-        """The `Probe.source` column."""
+        """The source of each selected probe, as an index into `ReachabilityMatrix.endpoints`."""
         return self._pick(self._columns.source)
 
     @cached_property
     def target(self) -> Sequence[int]:
-        """The `Probe.target` column."""
+        """The target of each selected probe, as an index into `ReachabilityMatrix.endpoints`."""
         return self._pick(self._columns.target)
 
     @cached_property
     def outcome(self) -> Sequence[ProbeOutcome]:
-        """The `Probe.outcome` column."""
+        """The outcome of each selected probe."""
         return self._pick(self._columns.outcome)
 
     @cached_property
     def seen_source(self) -> Sequence[IpAddress | None]:
-        """The `Probe.seen_source` column."""
+        """The source address that the listener observed for each selected probe, or None."""
         return self._pick(self._columns.seen_source)
 
     @cached_property
     def rtt(self) -> Sequence[float | None]:
-        """The `Probe.rtt` column."""
+        """The round-trip time of each selected probe in seconds, or None."""
         return self._pick(self._columns.rtt)
 
     @cached_property

@@ -40,7 +40,7 @@ class SharedRows[Row: OnNode]:
 
     @cached_property
     def members(self) -> Sequence[tuple[NodeKey, ...]]:
-        """The nodes of each group."""
+        """For each item of `groups`, the nodes that have its rows."""
         bitmaps = (f"{int(group.nodes, 16):b}"[::-1].encode().replace(b"0", b"\0") for group in self.groups)
         return [tuple(compress(self.nodes, bitmap)) for bitmap in bitmaps]
 
@@ -67,7 +67,7 @@ class RowCollector[Row: OnNode]:
         self._shared: dict[Hashable, list[Any]] = {}
 
     def add(self, rows: Iterable[Row], nodes: Sequence[NodeKey] = ()) -> None:
-        """Add one node's table or, with `nodes` of the same region, rows that each of them has."""
+        """Add the rows of one node or, if `nodes` (all of one region) are given, rows that each of those nodes has."""
         table = list(rows)
         if table:
             self._plain.append((table, nodes or [(table[0].region, table[0].node)]))
@@ -109,9 +109,10 @@ def reporting_nodes[Row: OnNode](rows: Rows[Row]) -> set[NodeKey]:
 def node_tables[Row: OnNode, Table](
     rows: Rows[Row], build: Callable[[list[Row]], Table], relevant: Callable[[Row], bool] = lambda _row: True
 ) -> dict[NodeKey, Table]:
-    """Return `build(rows of the node)` for each node that has a row.
+    """Return, for each node that has a row, the result of calling `build` with that node's rows.
 
-    Of shared rows only the `relevant` ones are passed, and nodes for which those are equal get the same object.
+    If `rows` is a `SharedRows`, `build` gets only the `relevant` rows, and nodes with the same relevant rows share one
+    result object.
     """
     if not isinstance(rows, SharedRows):
         plain: defaultdict[NodeKey, list[Row]] = defaultdict(list)
@@ -148,9 +149,9 @@ def changed_rows[Row: OnNode](
     relevant: Callable[[Row], bool],
     ignored: Set[NodeKey],
 ) -> tuple[tuple[Row, ...], tuple[Row, ...]]:
-    """Return (old rows, new rows) for each node and `key` whose rows differ between the two tables.
+    """Compare two tables by node and `key`, and return (rows of `old`, rows of `new`) where they differ.
 
-    Rows that are not `relevant` and the `ignored` nodes are left out too.
+    Rows that are not `relevant`, and those of the `ignored` nodes, are left out.
     """
     holders: defaultdict[Hashable, defaultdict[Row, tuple[list[Sequence[NodeKey]], ...]]]
     holders = defaultdict(lambda: defaultdict(lambda: ([], [])))

@@ -180,7 +180,7 @@ class Login:
 
 @dataclass(frozen=True)
 class Tls(FactFamily):
-    """The fact family "tls".
+    """The database's certificates and key files, and the results of TLS handshakes and login attempts.
 
     Attributes:
         at: the time of observation. Validity is evaluated against it, so that a replay gives the same verdict.

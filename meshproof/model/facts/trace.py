@@ -20,7 +20,7 @@ _TIME_EXCEEDED, _PARAMETER_PROBLEM = 11, 12
 
 @dataclass(frozen=True)
 class TracedFlow:
-    """Connections from a pod to a TCP or UDP port. The place of a target outside the clusters is empty."""
+    """The source pod, target and TCP or UDP port of traced traffic. `target` is empty if it is outside the clusters."""
 
     source: Place
     source_address: IPv4Address

@@ -88,7 +88,7 @@ class DatabasePod:
 
 @dataclass(frozen=True)
 class NonMember:
-    """A pod that has only the database's labels, such as a client or the pod of a Job.
+    """A pod that has the database's labels but is not a database node, such as a client or the pod of a Job.
 
     Attributes:
         services: the database's Services that select it.
@@ -140,7 +140,7 @@ class NodeCapacity:
 
 @dataclass(frozen=True)
 class Workloads(FactFamily):
-    """The fact family "workloads".
+    """The database's StatefulSets, pods, PodDisruptionBudgets and Services, and the nodes' capacity.
 
     Attributes:
         services: (region, name) of every Service that selects a database pod.

@@ -162,9 +162,9 @@ def _step(compliance: Compliance, row: RequirementEntry, check: CheckEntry) -> T
 
 
 def _interval(compliance: Compliance, seconds: float) -> dict[str, int]:
-    """Return the start and stop of an Allure test of `seconds`, in Unix milliseconds. All start with the run.
+    """Return "start" and "stop", in Unix milliseconds, for an Allure test that lasted `seconds`.
 
-    The true start is unknown, because only durations are recorded.
+    Every test is given the run's start time, because only durations are recorded.
     """
     start = int(compliance.run.start.timestamp() * 1000)
     return {"start": start, "stop": start + round(seconds * 1000)}

@@ -27,7 +27,7 @@ class Observation:
 
 @dataclass(frozen=True)
 class Cell:
-    """A value on the page. `detail` is its tooltip."""
+    """A value in the HTML report: its `text`, the `mark` that sets its colour, and its tooltip (`detail`)."""
 
     mark: Mark
     text: str
@@ -70,7 +70,7 @@ class Decisions:
         return [entry for entry in marks if set(entry.regions).issubset(regions)]
 
     def has_finding_about(self, regions: Collection[str]) -> bool:
-        """Return whether a finding is about exactly this region, or the link between these two."""
+        """Return whether a finding names exactly `regions`: one region, or the two ends of a link."""
         return any(set(entry.regions) == set(regions) for entry in self.marks_at(regions))
 
     def cell(self, observed: Observation, regions: Collection[str] = (), outage: str = "") -> Cell:

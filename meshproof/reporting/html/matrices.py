@@ -39,7 +39,7 @@ class Matrix:
 
     @property
     def mark(self) -> Mark:
-        """The worst mark of a cell."""
+        """The worst mark ("failed" to "ok") among all cells of the matrix."""
         return worst_mark(cell.mark for cell in (*self.regions.values(), *self.nodes.values()))
 
 
@@ -74,7 +74,10 @@ def _reachability_matrix(plan: Plan, probes: ReachabilityMatrix, decisions: Deci
 
 
 def _assign_rows(plan: Plan, nodes: set[NodeKey], failures: Counter[NodeKey]) -> dict[NodeKey, NodeKey]:
-    """Map nodes to rows, in display order. In a large region, those with the fewest failures share a row."""
+    """Return the matrix row of each (region, node), in display order.
+
+    In a large region, the nodes with the fewest failures share the row (region, "N other nodes").
+    """
     limit = max(2, MAX_ROWS // len(plan.regions))
     rows: dict[NodeKey, NodeKey] = {}
     for region in dict.fromkeys([*(region.name for region in plan.regions), *sorted(node[0] for node in nodes)]):

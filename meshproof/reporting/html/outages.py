@@ -114,7 +114,10 @@ def _rto(compliance: Compliance, outage: OutageEntry) -> Cell | None:
 
 
 def _rpo(compliance: Compliance, outage: OutageEntry) -> Cell:
-    """Return an outage's RPO cell: 0 only if the durability requirement is met with this outage as evidence."""
+    """Return the table cell for an outage's data loss (RPO), such as "writes lost", "0" or "not confirmed".
+
+    The cell shows "0" only if the durability requirement is met and has this outage among its evidence.
+    """
     decisions = Decisions.of(compliance, [DURABILITY])
     for row in decisions.rows:
         if InOutage(outage.name, AnomalyKind.LOST_WRITE.value) in row.outages:

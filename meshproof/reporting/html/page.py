@@ -191,9 +191,9 @@ def _figure(row: RequirementEntry, text: str, detail: str) -> Cell:
 
 
 def _longest_rto(outages: Sequence[OutageRow]) -> Cell:
-    """Return the cell of the outage with the worst RTO: an unmeasured one, or else the longest.
+    """Return the RTO cell of the worst outage: one whose RTO was not measured, or else the one with the longest.
 
-    An outage with a shorter RTO is chosen only if it fails the gate.
+    If any RTO cells are marked "failed", the choice is made only among those.
     """
     longest_first = sorted(outages, key=lambda outage: (bool(outage.entry.service), -longest_rto_s(outage.entry)))
     cells = [outage.rto for outage in longest_first if outage.rto]
@@ -202,7 +202,7 @@ def _longest_rto(outages: Sequence[OutageRow]) -> Cell:
 
 
 def _worst(cells: Sequence[Cell]) -> Cell:
-    """Return the first of the outages' cells with the worst mark, with the number of outages in its tooltip."""
+    """Return the first cell with the worst mark, and add the number of outages (one per cell) to its tooltip."""
     if not cells:
         return Cell("neutral", "not measured", "no outage was recorded")
     mark = worst_mark(cell.mark for cell in cells)

@@ -59,7 +59,7 @@ def access_rows(intent: PolicyPlan, enforcement: Enforcement, compliance: Compli
 
 
 def database_ports(intent: PolicyPlan, enforcement: Enforcement) -> tuple[str, list[str]]:
-    """Return the ports of the database pods that accepted a probe ("TCP 26257"), and the peers that sent these."""
+    """Return the database pods' ports that accepted a probe, as text ("TCP 26257"), and the probes' source peers."""
     flows = flows_by_intent(enforcement, intent)
     passed = [
         flow
@@ -92,7 +92,7 @@ def _row(
 
 
 def _evaluated_by(flow: ObservedFlow, *, allowed: bool) -> tuple[str, ...]:
-    """Return the requirements whose checks evaluate a flow that the intent allows or denies."""
+    """Return the ids of the requirements that cover a probed flow. `allowed` is whether policy should let it pass."""
     from_database, to_database = (role_of(end) == DATABASE for end in (flow.source, flow.target))
     if allowed and from_database:
         return ("NET-POL-009",) if flow.target.kind is PeerKind.DNS else ("NET-POL-005",)

@@ -20,7 +20,10 @@ from meshproof.reporting.places import RegionPair
 
 @dataclass(frozen=True)
 class Link:
-    """Two regions and, by layer, the results in the forward and reverse direction (None if not observed)."""
+    """The link between two regions in the HTML report's topology diagram.
+
+    `layers` has, by layer name such as "BGP", the cells of the forward and reverse direction; None if not observed.
+    """
 
     ends: RegionPair
     layers: Mapping[str, tuple[Cell | None, Cell | None]]
@@ -46,10 +49,11 @@ def build_links(
     decisions: Mapping[str, Decisions],
     lost: Collection[str] = (),
 ) -> list[Link]:
-    """Return a link per pair of regions, broken ones first. `decisions` has the keys "peering" and "datastore".
+    """Return the topology diagram's link for each pair of regions, broken ones first.
 
-    Layers without any observation or finding are omitted. So is a session with a `lost` region that seems to be up:
-    it was read before the loss, or before its hold timer expired.
+    `decisions` has the requirement results that colour the session cells, under the keys "peering" and "datastore".
+    Layers without any observation or finding are omitted. A session with a `lost` region that seems to be up is also
+    omitted: it was read before the loss, or before its hold timer expired.
     """
     measured = {name: matrix.regions for name, matrix in matrices.items()}
     peering, datastore = decisions["peering"], decisions["datastore"]
@@ -76,7 +80,10 @@ def build_links(
 
 
 def _bgp_sessions(plan: Plan, routing: Routing) -> Iterable[tuple[RegionPair, bool]]:
-    """Yield (region pair, whether established) per BGP session, by the peer's ASN or, if that is ambiguous, address."""
+    """Yield ((local region, peer's region), whether established) for each BGP session with a known peer region.
+
+    The peer's region is found by its ASN or, if that is missing or equals the local ASN, by its address.
+    """
     by_asn = {region.as_number: region.name for region in plan.regions if region.as_number}
     for session in routing.sessions:
         if session.peer_as and session.peer_as != session.local_as:
@@ -119,7 +126,10 @@ def _session_cells(
 
 
 def down_by_region(fleet: Fleet, inventory: Inventory | None, decisions: Decisions) -> dict[str, Cell]:
-    """Return a cell for each region that is lost or unreachable, or has faulty nodes, marked by `decisions`."""
+    """Return, by region, a cell that says what is down there: the region, its API server or some nodes.
+
+    Regions without such a fault are omitted. The requirement results in `decisions` determine the cells' colours.
+    """
     observed = _node_counts(fleet.plan, inventory, decisions) | _faulty_nodes(inventory) if inventory else {}
     for cluster in (*(inventory.unreachable if inventory else ()), *fleet.unreachable):
         text = "region lost" if cluster.lost else "API unreachable"
@@ -141,7 +151,7 @@ def _node_counts(plan: Plan, inventory: Inventory, decisions: Decisions) -> dict
 
 
 def _faulty_nodes(inventory: Inventory) -> dict[str, Observation]:
-    """Describe each region's faulty nodes: as "down", or as "unusable" if one is Ready but starts no pod."""
+    """Return, by region, "N nodes down" with the nodes' names; "unusable" if one is Ready but starts no pod."""
     is_down = {node: True for node in inventory.nodes if not node.ready}
     is_down |= {excluded.node: excluded.is_down for excluded in inventory.excluded_nodes if excluded.problem}
     observed = {}

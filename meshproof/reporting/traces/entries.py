@@ -17,7 +17,10 @@ _PCAPNG_MAGIC = b"\n\r\r\n"
 
 
 def write_traces(run: Run, facts: Traces, violated: Collection[str]) -> list[TraceEntry]:
-    """Write the evidence of the traces that concern violated requirements. One that cannot be written is left out."""
+    """Write the evidence files of the packet traces for the `violated` requirement ids; return their report entries.
+
+    A trace that cannot be written is left out.
+    """
     entries = []
     for number, trace in enumerate(facts.traces, start=1):
         requirements = tuple(identifier for identifier in trace.requirements if identifier in violated)

@@ -129,7 +129,7 @@ def _describe_change(flow: TracedFlow, change: FieldChange) -> str:
 
 
 def _describe_point(trace: Trace, point: PointResult) -> tuple[str, str, str, str]:
-    """Return a capture point's table row: the event, its pod or node, the packet count, interface and route."""
+    """Return a capture point's table row: (event, pod or node, packet count as "3/12", interface and route)."""
     reply, position = point.number >= FIRST_REPLY, point.number % FIRST_REPLY
     details = []
     if point.packets:

@@ -28,7 +28,10 @@ def describe_error(probe: TtlProbe) -> str:
 
 
 def describe_ttls(probes: TtlProbes) -> list[tuple[str, ...]]:
-    """Return a table row for each direction and TTL: a label, and the answers to the flow's and the control probes."""
+    """Return a table row for each direction and TTL: (label, answers to the flow's probes, answers to controls).
+
+    Controls are other traffic of the same sender, which shows which hops answer at all.
+    """
     rows: list[tuple[str, ...]] = []
     for name, all_sent in (("request", probes.requests), ("like a reply", probes.replies)):
         sent = usable_probes(all_sent)

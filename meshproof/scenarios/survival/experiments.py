@@ -69,7 +69,7 @@ class Experiment:
     region: str = ""
 
     def regions(self, plan: Plan, primary: str) -> tuple[str, ...]:
-        """Return the target regions. If `primary` is "", assume the first region of the plan."""
+        """Return the regions to disrupt, given the database's `primary` region; "" assumes the plan's first region."""
         names = tuple(region.name for region in plan.regions)
         primary = primary or names[0]
         return {
@@ -222,7 +222,10 @@ def unselected_outage_verdict(requirement: str, fleet: Fleet) -> Verdict:
 
 
 def failed_outage(experiment: Experiment, plan: Plan, version: str, error: object) -> Outage:
-    """Return a record with only a gap for an experiment that failed, so that the others can still be evaluated."""
+    """Return an outage record with `error` and no measurements, for an experiment that failed.
+
+    With such a record, the other experiments can still be evaluated. `version` is the database's version.
+    """
     assert plan.database is not None
     return Outage(
         name=experiment.name,

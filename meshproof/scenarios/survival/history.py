@@ -60,7 +60,10 @@ class HistoryRecorder:
         return invocation
 
     def complete(self, invocation: Operation, response: OperationResponse, node_region: str = "") -> Operation:
-        """Record a completion and return the completed operation."""
+        """Record the response to an invoked operation, and return the completed operation.
+
+        `node_region` is the region of the database node to which the client was connected.
+        """
         with self._lock:
             completion = replace(
                 invocation,

@@ -179,7 +179,10 @@ class ProbeMonitor:
         return tails
 
     def _sample_until_stopped(self, region: str, parts: tuple[str, ...], sample: Callable[[str], None]) -> None:
-        """Sample until stopped. Report the first error as a gap if there are no samples, otherwise as a remark."""
+        """Call `sample(region)` repeatedly until the monitor stops. `parts` names the kinds of sample that it takes.
+
+        The first error is recorded as missing data (a `Gap`) if the region has no such sample, otherwise as a remark.
+        """
         errors: list[Exception] = []
         while not self._stopped.is_set():
             try:

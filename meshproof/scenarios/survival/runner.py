@@ -509,9 +509,10 @@ class _ExperimentRun:
         return lost_survivor(self._survivors, recent, must_be_ready=self._survivors_must_be_ready())
 
     def _survivors_must_be_ready(self) -> bool:
-        """Return whether a database pod outside the target regions counts as lost if it is not Ready now.
+        """Return whether the database pods outside the target regions are expected to be Ready at this moment.
 
-        It does not while a failover may be in progress, or if the outage is expected to cost the database its quorum.
+        If so, an unready one counts as lost. The result is False while a failover may be in progress, and if the outage
+        is expected to cost the database its quorum.
         """
         if self._takes_majority or SYSTEM in self._impact.databases:
             return False
@@ -539,7 +540,10 @@ class _ExperimentRun:
     def _measure(
         self, operations: Sequence[Operation], monitored: MonitorSamples, since: float, lost: Sequence[str]
     ) -> list[Indicator]:
-        """Return the database's service indicators from `since` until now, relative to those before the fault."""
+        """Return how long each symptom, such as failed writes, has affected the database from `since` until now.
+
+        The baseline is the time before the fault. `lost` names the regions that the fault has taken down.
+        """
         now = time.monotonic()
         samples = Samples(operations, list(monitored.ranges), list(monitored.pods))
         window = Window(since, now, lost=dict.fromkeys(lost, (since, now)), impact=self._impact)
@@ -548,7 +552,10 @@ class _ExperimentRun:
     def _degradation(
         self, history: HistoryRecorder, samples: MonitorSamples, targets: Sequence[str], limit: timedelta
     ) -> str:
-        """Describe a crash, or a degradation that may have exceeded `limit`, since the injection began; or ""."""
+        """Return a message if, since the injection began, a container crashed or a symptom may have outlasted `limit`.
+
+        Otherwise return "". A symptom is, for example, failed writes.
+        """
         since = self._first_action
         if since is None:
             return ""
@@ -601,7 +608,10 @@ class _ExperimentRun:
         since: float,
         writers: Sequence[threading.Thread],
     ) -> None:
-        """Hold the fault, then wait for enough samples on new sessions. Stop as soon as the RTO budget is exceeded."""
+        """Keep the fault in effect for its minimum duration, then until new SQL sessions have given enough samples.
+
+        Return as soon as the RTO budget is exceeded.
+        """
         durations = self._durations
         survivors = [name for name in self._regions if name not in targets]
 
@@ -829,7 +839,10 @@ def _require_rejoin(context: ExperimentContext, pod: DatabasePod, nodes: set[str
 
 
 def _require_service(context: ExperimentContext, history: HistoryRecorder, pod: DatabasePod, since: float) -> None:
-    """Wait until all clients are served after a trial restart. Raises PreconditionError if one has exceeded the RTO."""
+    """Wait until the clients of all regions are served again after the trial restart of `pod`.
+
+    Raises PreconditionError if the restart has degraded the service for longer than the RTO.
+    """
     plan, rejoined = context.plan, time.monotonic()
     regions = [region.name for region in plan.regions]
 
@@ -859,7 +872,10 @@ def any_ready(samples: MonitorSamples, region: str) -> bool:
 
 
 def all_unready(samples: MonitorSamples, regions: Sequence[str], since: float) -> bool:
-    """Return whether every region has samples since `since`, and no pod's latest response is "ready"."""
+    """Return whether all database pods in `regions` are unready, by their latest response since `since`.
+
+    The result is False if one of the regions has no readiness sample in that time.
+    """
     last: dict[tuple[str, str], bool | None] = {}
     for sample in list(samples.readiness):
         if sample.at >= since and sample.region in regions:

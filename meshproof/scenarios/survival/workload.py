@@ -213,7 +213,10 @@ class _Client:
         value: Callable[[int], tuple[int, ...]],
         within: timedelta,
     ) -> Operation:
-        """Execute and record one operation."""
+        """Run one SQL operation, record it in `history`, and return it with its result.
+
+        `value` makes the operation's arguments from its unique number.
+        """
         invocation = history.invoke(self._number, self._region, op_type, key, value)
         self.connect_failed = False
         try:
@@ -249,7 +252,7 @@ class OperationGenerator:
         self._last_values: dict[str, int] = {}
 
     def __call__(self) -> Request:
-        """Return the next request."""
+        """Return the client's next request: (operation type, key, function that builds the arguments)."""
         if isinstance(self.data, Canary):
             return OperationType.READ, CANARY + self.data.name, no_arguments
         read, *writes = TABLE_OPERATIONS[self.data]

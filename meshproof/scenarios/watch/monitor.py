@@ -84,7 +84,10 @@ class SupervisedMonitor:
         previous.stop(timeout=0)
 
     def _supervise(self, region: str) -> None:
-        """Replace a region's lost probe pods until stopped, with its own API clients so no down region delays it."""
+        """Keep replacing a region's lost probe pods until the monitor stops.
+
+        The loop has its own API clients, so that another region that is down cannot delay it.
+        """
         fleet = replace(self._clusters.fleet, clusters=(self._clusters.fleet.cluster(region),))
         own = replace(self._probe_set, pods=tuple(pod for pod in self._probe_set.pods if pod.region == region))
         checked = deployed = time.monotonic()
@@ -107,9 +110,11 @@ class SupervisedMonitor:
                     deployed = time.monotonic()
 
     def _use(self, region: str, own: ProbeSet, since: float) -> None:
-        """Switch a region's monitoring and tunnels to the probe pods in `own`, unless `own` has no pod-network pod.
+        """Switch a region's monitoring and tunnels to the probe pods in `own`.
 
-        A region without probe pods may be down, so the other regions must keep probing its previous pods.
+        `since` (s, monotonic) is the time from which the region's samples may have come from a lost probe pod.
+        Nothing changes if `own` has no pod on the pod network: the region may be down, so the other regions must keep
+        probing its previous pods.
         """
         if not own.on_pods():
             return
@@ -126,7 +131,10 @@ class SupervisedMonitor:
 
 
 def _unusable_nodes(clusters: Clusters, region: str) -> set[str]:
-    """Return the nodes that are not Ready and, unless no other would remain, those that are cordoned."""
+    """Return the names of a region's nodes that probe pods should avoid: unready ones and cordoned ones.
+
+    If all Ready nodes are cordoned, only the unready nodes are returned.
+    """
     nodes = list_nodes(clusters.cluster(region), clusters.fleet.plan.region(region).exclude_nodes)
     ready = [node for node in nodes if is_ready(node)]
     usable = [node for node in ready if not is_cordoned(node)] or ready

@@ -40,10 +40,10 @@ MAX_RECORDS = 3
 
 @dataclass(frozen=True)
 class WatchResult:
-    """The result of `meshproof watch`: totals, and records of the expected region loss, then of the worst downtimes.
+    """The result of `meshproof watch`: totals for the whole run, and detailed records of some periods.
 
     Attributes:
-        records: at least one record.
+        records: that of the expected region loss, if any, and then those of the worst downtimes. Never empty.
         unhealthy: why the database was not healthy at the end, or "". It is also "" if the database has not recovered
             from an expected region loss, because the record of that loss shows the failed rejoin.
         overdue: whether the whole rejoin budget passed before the database was healthy again.

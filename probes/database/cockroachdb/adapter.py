@@ -134,11 +134,14 @@ class CockroachDB:
     # --- sessions ---------------------------------------------------------------------------------------------------
 
     def connect(self, region: str, *, within: timedelta, local: bool = False) -> SqlSession:
-        """Connect to the region's public Service, falling back to pods of other regions or, with `local`, its own."""
+        """Open a SQL session from `region` to its public Service or, if that fails, to a database pod.
+
+        The pods tried are those of the other regions or, with `local`, those of `region` itself.
+        """
         return self._connect(region, self.database, within, local=local, strict=True)
 
     def connect_canary(self, region: str, canary: Canary, *, within: timedelta) -> CanarySession:
-        """Connect to the canary's database as `connect` does."""
+        """Open a read-only session from `region` in which every operation runs the canary's query in its database."""
         session = self._connect(region, canary.database, within, local=False, share=HOST_SHARE)
         return CanarySession(session, canary.query, OPERATION_TIMEOUTS[COCKROACHDB])
 
@@ -172,7 +175,10 @@ class CockroachDB:
         raise errors[0] if errors else SessionError(needs_port(self._plan.sql_port))
 
     def prepare(self, *, indexed: bool = False) -> str:
-        """Recreate the workload database, give each table a range of its own, and wait for up-replication."""
+        """Recreate the workload database, give each table a range of its own, and wait for up-replication.
+
+        Return warnings for the report, such as that the database is still under-replicated; "" if there are none.
+        """
         goal_error, remarks = self._recreate_database(), []
         with closing(self._any_session(self.database)) as session:
             for table in statements.create_tables(indexed=indexed):
@@ -191,9 +197,9 @@ class CockroachDB:
         return "; ".join(filter(None, remarks))
 
     def _await_voters(self, query: QueryFunction) -> str:
-        """Wait until the workload database can lose any region; return a warning on timeout.
+        """Wait until the workload database can survive the loss of any region; return "", or a warning on timeout.
 
-        Until then a range has fewer voters, or a majority of them in one region.
+        It cannot while a range has too few voting replicas, or has a majority of them in one region.
         """
         voters = VOTERS if count_planned_nodes(self._mesh_plan) >= VOTERS else 3
 
@@ -221,7 +227,7 @@ class CockroachDB:
         temporary.dropped(name)
 
     def close(self) -> None:
-        """Close the session of `unhealthy_reason`, and the dialer."""
+        """Close the SQL session that health checks reuse, and the tunnels to the database."""
         self._close_health_session()
         self._dialer.close()
 
@@ -255,9 +261,9 @@ class CockroachDB:
         return bool(state.fault)
 
     def _health_session(self) -> tuple[QueryFunction, QueryFunction]:
-        """Return the query functions of the session that health checks reuse. Raises DatabaseError.
+        """Return the query functions (for the user's data, for node status) that health checks reuse.
 
-        The session is reopened if its node no longer answers.
+        Their session is reopened if its node no longer answers. Raises DatabaseError.
         """
         if self._health_queries:
             try:
@@ -510,7 +516,10 @@ class CockroachDB:
         return replace(facts, gaps=tuple(gaps))
 
     def try_reads(self) -> tuple[list[compatibility.Attempt], list[str]]:
-        """Try each login, endpoint and read-only statement; return the results and needed grants. Raises ProbeError."""
+        """Try each login, endpoint and read-only statement that a run uses. Raises ProbeError.
+
+        Return (the result of each, the SQL statements that would grant the user a run's privileges).
+        """
         self._members.refresh()
         attempts = [
             compatibility.Attempt(f"login from {gateway.region}", "all SQL", gateway.detail, required=True)
@@ -652,7 +661,10 @@ class CockroachDB:
         return session
 
     def _any_session(self, database: str, **options: str) -> SqlSession:
-        """Open a session from any region, preferably one with a ready node. An isolated one sees the rest as dead."""
+        """Open a SQL session to `database` from any region, preferably one with a ready node.
+
+        Readiness matters because an isolated node sees all other nodes as dead.
+        """
         errors: list[SessionError] = []
         for region in sorted(self._open_regions, key=lambda region: region not in self._ready_regions):
             try:
@@ -706,7 +718,7 @@ class CockroachDB:
         return query
 
     def _counts(self, query: QueryFunction, *, verify: bool = False) -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
-        """Return each node's range counts, and gaps, from the metrics endpoints or else over SQL.
+        """Return (each node's range metrics, errors of failed reads), from the metrics endpoints or else over SQL.
 
         `verify` verifies the certificates of the metrics endpoints. That of the SQL server is always verified.
         """
@@ -722,7 +734,10 @@ class CockroachDB:
         return counts, gaps
 
     def _all_gauges(self, query: QueryFunction) -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
-        """Return each node's range counts, and gaps. A missing count of failing RPC connections is read over SQL."""
+        """Return (each node's range metrics, errors of failed reads), including its count of failing RPC connections.
+
+        If the metrics lack that count, it is read over SQL.
+        """
         counts, gaps = self._counts(query)
         if any(count.broken_links is None for count in counts):
             with ignore_errors("reading the failing connections again", DatabaseError):
@@ -731,7 +746,10 @@ class CockroachDB:
 
 
 def _run_within_query_timeout(session: SqlSession, timeout: timedelta, text: str) -> list[dict[str, Any]]:
-    """Return a statement's rows. Raises DatabaseError, which names the setting if the server or client timed out."""
+    """Run the SQL statement `text` and return its rows.
+
+    Raises DatabaseError. After a server or client timeout, its message advises raising `database.query_timeout`.
+    """
     deadline = time.monotonic() + timeout.total_seconds()
     try:
         return session.records(text, within=timeout + CANCEL_MARGIN)
@@ -787,9 +805,10 @@ def _drop_abandoned(session: SqlSession) -> None:
 def _read_placement(
     query: QueryFunction, cluster: QueryFunction, gaps: list[Gap], workload: str = "", *, wait: bool = True
 ) -> tuple[Placement, ...]:
-    """Return the placement without temporary databases other than `workload`; with `wait`, a stable one.
+    """Return the replica placement of the cluster's ranges, except those of temporary databases.
 
-    May add to `gaps`. Raises DatabaseError.
+    The temporary database named `workload` is included. With `wait`, first wait for ranges that are rebalancing. What
+    could not be read is added to `gaps`. Raises DatabaseError.
     """
 
     def wanted(unit: Placement) -> bool:

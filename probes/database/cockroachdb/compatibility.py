@@ -18,7 +18,7 @@ from meshproof.probes.database.workload import CATALOG_QUERY, READ_ONLY
 
 @dataclass(frozen=True)
 class Attempt:
-    """The result of one statement or endpoint.
+    """The result of trying whether one SQL statement, login or HTTP endpoint works on the user's CockroachDB.
 
     Attributes:
         purpose: what a run needs it for.
@@ -66,7 +66,11 @@ def try_settings(query: QueryFunction, timeout: timedelta) -> Iterator[Attempt]:
 
 
 def try_queries(query: QueryFunction, cluster: QueryFunction) -> Iterator[Attempt]:
-    """Run and parse each status query as a run does, and yield each result. See `RangeReader` for the arguments."""
+    """Run and parse each status query as a run does, and yield each result.
+
+    `query` runs a statement in the SQL user's own session. `cluster` runs one in the system virtual cluster, if the
+    user's session is in another one.
+    """
     for statement, purpose in (
         (statements.NODE_ID, "outages"),
         (statements.LOCALITY, "outages"),

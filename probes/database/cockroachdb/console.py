@@ -111,7 +111,7 @@ class ConsoleClient:
         return [member for member in members if is_http_open(self._plan, member.region)]
 
     def health(self, members: Iterable[PlannedMember], *paths: str) -> tuple[HealthResponse, ...]:
-        """GET these health paths of each pod whose port is open to clients, as `probe_health` does."""
+        """GET each of `paths` from each pod whose HTTP port is open to clients, retrying once; return the responses."""
         return probe_health(partial(self._get, within=TIMEOUT), self.permitted(members), paths)
 
     def readiness(
@@ -125,7 +125,7 @@ class ConsoleClient:
     def metrics(
         self, members: Iterable[PlannedMember], within: timedelta = TIMEOUT, *, verify: bool = False
     ) -> tuple[tuple[ReplicationCount, ...], dict[str, Mapping[str, float]], list[Gap]]:
-        """Scrape the pods' metrics endpoints. Return each node's range counts, all metrics by node ID, and gaps."""
+        """Scrape the pods' metrics; return (each node's range metrics, all metrics by node ID, failed requests)."""
         counts, metrics, gaps = [], {}, []
         for member, reply in self._scrape(members, within, verify=verify):
             if reply.status != OK:

@@ -22,7 +22,7 @@ DISKS = (
 
 
 class Usage(NamedTuple):
-    """A node's values as it reports them: its share of the CPU, and the (available, total) bytes of each store."""
+    """A CockroachDB node's reported usage: its share of the CPU, and the (available, total) bytes of each store."""
 
     cpu: float | None
     stores: list[tuple[float | None, float | None]]

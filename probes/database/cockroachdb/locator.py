@@ -56,6 +56,9 @@ class NodeLocator:
         return next((region_of_node(self._plan, node) for node in self._nodes if node.name == name), "")
 
     def region_of_locality(self, locality: str) -> str:
-        """Return the region of the located nodes with this locality, if unique; else its `region` tier, or ""."""
+        """Return the region for a CockroachDB locality such as "region=us-east-1,zone=a"; "" if it is unknown.
+
+        If all known nodes with this locality are in one region, that is the result. Otherwise the `region` tier is.
+        """
         regions = {region_of_node(self._plan, node) for node in self._nodes if node.locality == locality}
         return regions.pop() if len(regions) == 1 else locality_tier(locality, "region")

@@ -282,7 +282,10 @@ def _owner(row: Mapping[str, Any]) -> str:
 
 
 def _is_system(row: Mapping[str, Any]) -> bool:
-    """Return whether the cluster depends on this range. It can operate without time series."""
+    """Return whether a row of SHOW RANGES is for a system range, which the whole cluster depends on.
+
+    Time series ranges do not count, because the cluster can operate without them.
+    """
     start = str(row.get("start_key") or "")
     if start.startswith(_TIME_SERIES):
         return False

@@ -261,12 +261,14 @@ def _parse_latencies(activity: Mapping[Any, Any]) -> dict[str, float]:
 def _infer_links(
     latencies: Mapping[str, Mapping[str, float]], broken: Mapping[str, int | None], nodes: Sequence[DatabaseNode]
 ) -> Iterator[NodeLink]:
-    """Yield a link for each ordered pair of nodes, given each one's latencies and its count of failing connections.
+    """Yield the health of the RPC connection for each ordered pair of nodes.
+
+    `latencies` has each node's round-trip times by peer, and `broken` each node's count of failing connections.
 
     A node reports the latency 0 for a peer both if its heartbeats to that peer fail and if it has never dialled it
     (`getNetworkActivity` in CockroachDB's pkg/server/status/recorder.go). Only its count in `broken` tells these cases
-    apart. That count includes connections to dead nodes. Their number is taken from the counts of the nodes that reach
-    all live peers.
+    apart. That count includes connections to dead nodes. How many of those to expect is taken from the counts of the
+    nodes that reach all live peers.
     """
     dead = {node.name for node in nodes if node.live is False}
     are_dead_known = bool(nodes) and all(node.live is not None for node in nodes)

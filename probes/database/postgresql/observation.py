@@ -176,7 +176,7 @@ def _parse_statuses(
 def _nodes(
     database: PatroniClient, statuses: dict[str, tuple[patroni.MemberStatus, float | None]], gaps: list[Gap]
 ) -> tuple[tuple[DatabaseNode, ...], dict[str, str]]:
-    """Return the nodes that Patroni lists, and their names by host."""
+    """Return (the members that Patroni lists, their names by host). On failure both are empty, and `gaps` says why."""
     primaries = [host for host, (status, _) in statuses.items() if status.role is NodeRole.PRIMARY]
     try:
         members = database.list_members(primaries)
@@ -310,7 +310,7 @@ def clock_offset(session: SqlSession, max_uncertainty: timedelta) -> float | Non
 
 
 def _offset(name: str, servers: dict[str, _ServerInfo]) -> float | None:
-    """Return the mean offset of the other nodes' clocks from this node's."""
+    """Return the mean seconds by which the other servers' clocks lead that of server `name`; None if unknown."""
     offsets = {node: member.offset for node, member in servers.items() if member.offset is not None}
     own_offset = offsets.pop(name, None)
     return fmean(offsets.values()) - own_offset if own_offset is not None and offsets else None

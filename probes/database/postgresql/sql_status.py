@@ -31,7 +31,10 @@ SELECT pg_is_in_recovery(),
 
 @dataclass(frozen=True)
 class MemberReport:
-    """What a member knows about itself. `uptime` is in seconds, and `standbys` is `synchronous_standby_names`."""
+    """A Patroni member's own role, state and settings, as read over SQL.
+
+    `uptime` is in seconds, and `standbys` is the setting `synchronous_standby_names`.
+    """
 
     member: PatroniMember
     status: MemberStatus

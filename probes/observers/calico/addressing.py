@@ -71,7 +71,7 @@ def read_pool(region: str, item: KubeObject, blocks: Sequence[IpamBlock] = ()) -
 
 
 def read_blocks(region: str, blocks: list[KubeObject], affinities: list[KubeObject] | None) -> tuple[IpamBlock, ...]:
-    """Merge IPAMBlock and BlockAffinity objects into one IPv4 block per (CIDR, owner) that either names.
+    """Return a region's IPv4 IPAM blocks: one for each (CIDR, node) in an IPAMBlock or a BlockAffinity object.
 
     `affinities` is None if they could not be listed. All blocks then count as confirmed. Blocks of LoadBalancer
     addresses have a virtual owner instead of a node, and are omitted.

@@ -63,9 +63,10 @@ def _configured_datapaths(pools: Mapping[str, list[AddressPool]], cluster: Clust
 
 
 def with_vxlan_settings(datapath: Datapath, specs: Mapping[str, KubeObject], pod: KubeObject) -> Datapath:
-    """Return `datapath` with the VXLAN port and VNI from calico-node's environment, FelixConfigurations or defaults.
+    """Return `datapath` with the node's VXLAN port and VNI added.
 
-    The first of these takes precedence. `specs` has the FelixConfigurations' specs by name.
+    The environment of the calico-node `pod` takes precedence over the FelixConfigurations, and those over the defaults.
+    `specs` has the FelixConfigurations' specs by name.
     """
     spec = {**specs.get("default", {}), **specs.get(f"node.{datapath.node}", {})}
     environment = felix_environment([pod])

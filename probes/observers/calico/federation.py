@@ -274,9 +274,9 @@ def resolve_cluster_name(name: str, plan: Plan) -> str:
 def _infer_config(
     region: str, remote: str, name: str, view: _ClusterState, views: Mapping[str, _ClusterState]
 ) -> Iterator[RemoteClusterConfig]:
-    """Yield the inferred endpoint and credentials of a RemoteClusterConfiguration; nothing if they are unknown.
+    """Yield the inferred endpoint and credentials of the RemoteClusterConfiguration `name` in `region`.
 
-    They are unknown if the remote cluster is in the plan, but its control plane nodes are not known.
+    Yield nothing if the `remote` cluster is in the plan, but the addresses of its control plane nodes are unknown.
     """
     addresses = views[remote].api_addresses if remote in views else ()
     state = (view.connections or {}).get(name)
@@ -295,7 +295,7 @@ def _infer_config(
 
 
 def _is_allowed(cluster: Cluster, group: str, plural: str, verb: str) -> bool:
-    """Check a permission of the federation ServiceAccount with a SubjectAccessReview."""
+    """Return whether the federation ServiceAccount may `verb` a resource, according to a SubjectAccessReview."""
     review = {
         "apiVersion": "authorization.k8s.io/v1",
         "kind": "SubjectAccessReview",
@@ -380,7 +380,10 @@ def _probe_tls(
     views: Mapping[str, _ClusterState],
     links: Mapping[tuple[str, str], RemoteCluster],
 ) -> tuple[list[DatastoreCertificate], list[AccessTrial], list[Gap]]:
-    """Probe every API server as an unauthorized client from each other region, preferably from a node."""
+    """Probe every API server as an unauthorized client from each other region, preferably from a node.
+
+    Return (the servers' certificates, the results of the access attempts, errors of probes that could not run).
+    """
     plan = clusters.fleet.plan
     untrusted = self_signed_credential("meshproof-untrusted")
     request = DRY_RUN_REQUEST % (len(DRY_RUN_BODY), DRY_RUN_BODY)

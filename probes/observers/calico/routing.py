@@ -146,7 +146,9 @@ def _read_sessions(cluster: Cluster, agent: AgentPod) -> list[BgpSession]:
 
 
 def unsynchronized_peers(cluster: Cluster, observer: ProbePod) -> set[str]:
-    """Return the sessions on the probe's node that are down or in graceful restart; {"all peers"} if it has none.
+    """Return the names of the BGP sessions on `observer`'s node that are down or in graceful restart.
+
+    If the node has no BGP session at all, return {"all peers"}.
 
     Raises:
         ProbeError: BIRD could not be queried or its output could not be parsed.

@@ -31,7 +31,10 @@ Backends = dict[tuple[str, str], set[IPv4Address]]
 
 
 def observe_services(clusters: Clusters) -> tuple[list[GlobalService], list[Gap]]:
-    """List the declared federated Services, attributing each backend to the cluster of the pod with its address."""
+    """Return (the declared federated Services, errors of failed reads), with each Service's backends per cluster.
+
+    A backend is counted for the cluster that has the pod with its address.
+    """
     gaps: list[Gap] = []
     federated = clusters.observe_regions(
         partial(_federated_backends, clusters.fleet.plan), gaps, "federated services", (PART,)

@@ -33,7 +33,10 @@ def observe_addressing(clusters: Clusters, _probe_set: ProbeSet) -> Addressing:
 
 
 def _require_block_size(region: RegionPlan, facts: Addressing) -> Addressing:
-    """Return `facts`, or only gaps if Cilium allocates single addresses while the plan expects pod CIDR blocks."""
+    """Return `facts` unchanged, unless Cilium allocates single addresses while the plan expects pod CIDR blocks.
+
+    In that case, return facts without pools or blocks, and with a `Gap` that advises setting `block_size: 32`.
+    """
     if region.allocates_per_pod or {block.cidr.num_addresses for block in facts.blocks} != {1}:
         return facts
     reason = "Cilium's IPAM mode allocates single addresses; set block_size: 32"

@@ -161,7 +161,10 @@ def find_agent(cluster: Cluster, node: str) -> AgentPod:
 
 
 def all_agents(clusters: Clusters, what: str) -> tuple[list[AgentPod], list[Gap]]:
-    """Return the agents of all regions, and a gap with the subject `what` for each region without any."""
+    """Return the running Cilium agents of all regions, and a `Gap` for each region that has none or cannot be read.
+
+    `what` names the facts that are then missing.
+    """
     pods: list[AgentPod] = []
     gaps: list[Gap] = []
     for region, agents in clusters.observe_regions(list_agents, gaps, what).items():
@@ -244,7 +247,7 @@ def query_agents[T](
     commands: Mapping[str, str | Table],
     read: Callable[[dict[str, CliOutput]], T],
 ) -> list[tuple[AgentPod, T | ProbeError]]:
-    """Run the same commands in all agents, with one exec each.
+    """Run the same commands in all agents, one exec each. Return (agent, result of `read` or ProbeError) for each.
 
     The output can be large, so each agent's results are passed to `read` on arrival and then discarded.
     """

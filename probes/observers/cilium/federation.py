@@ -209,7 +209,10 @@ def _observe(clusters: Clusters, probe_set: ProbeSet, test_service: GlobalTestSe
 def _reconnect(
     clusters: Clusters, agents: Iterable[AgentPod], remotes: list[RemoteCluster]
 ) -> tuple[list[RemoteCluster], list[Gap]]:
-    """Have each agent open new connections to its kvstores. Return `remotes` with `reconnect_error` set, and gaps."""
+    """Test whether each Cilium agent can open new connections to its remote kvstores.
+
+    Return `remotes` with `reconnect_error` set, and a gap for each agent that could not be tested.
+    """
 
     def connect(cluster: Cluster, agent: AgentPod) -> dict[str, str]:
         def run(timeout: timedelta, option: str) -> CliOutput:

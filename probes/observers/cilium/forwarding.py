@@ -130,7 +130,10 @@ def planned_length(plan: Plan, address: IPv4Address) -> int:
 def host_overrides(
     ipcache: Iterable[IpcacheEntry], blocks: Mapping[IPv4Network, IPv4Address]
 ) -> Iterable[tuple[IPv4Network, IPv4Address]]:
-    """Yield the /32 entries whose tunnel endpoint differs from that of the enclosing block."""
+    """Yield (prefix, tunnel endpoint) for each /32 ipcache entry whose endpoint differs from its enclosing block's.
+
+    `blocks` maps pod CIDRs to their tunnel endpoints.
+    """
     table = PrefixTable(blocks.items())
     for entry in ipcache:
         if entry.prefix.prefixlen == 32 and entry.tunnel:

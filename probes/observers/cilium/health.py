@@ -123,7 +123,10 @@ def _parse_clock(output: str) -> datetime:
 def await_current(
     clusters: Clusters, waiting: list[tuple[AgentPod, HealthSample]], policies: HealthPolicies
 ) -> list[tuple[AgentPod, HealthSample]]:
-    """Poll cilium-health until no agent's report is outdated, for about one probe interval. Return the last samples."""
+    """Poll cilium-health until no agent's report is outdated, for at most about one probe interval.
+
+    Return each agent in `waiting` with its latest report.
+    """
     samples = {(agent.region, agent.node): (agent, sample) for agent, sample in waiting}
 
     def refresh() -> bool:

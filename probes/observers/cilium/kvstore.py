@@ -247,7 +247,7 @@ def write_and_list_commands(setting: KvstoreConfig, key: str, *, counted: bool) 
 
 
 def classify_access(output: CliOutput) -> tuple[bool | None, str]:
-    """Return whether a kvstore command was allowed (None if it failed other than by a denial), and a message."""
+    """Return (allowed, message) for a kvstore command: True if allowed, False if denied, None for another failure."""
     if output.exit_code == 0:
         return True, f"succeeded, but {without_logs(output.text)}" if KEY_LEFT in output.text else "succeeded"
     detail = output.summary
@@ -331,7 +331,11 @@ def _probe_tls(
 def _open_targets(
     pod: ProbePod, targets: Iterable[_Target], opened: set[tuple[str, IPv4Address, int]]
 ) -> Iterable[tuple[_Target, IPv4Address]]:
-    """Yield one address per kvstore: the first or, for a host-network pod, the first that its node can reach."""
+    """Yield (kvstore, address to probe from `pod`), at most once per kvstore.
+
+    The address is the kvstore's first one. A host-network pod gets the first one that its node has connected to;
+    `opened` holds those connections as (node, address, port).
+    """
     reached: set[str] = set()
     for target in targets:
         fact = target.setting.fact

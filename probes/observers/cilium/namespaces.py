@@ -53,7 +53,10 @@ class NamespaceExports:
     _global: dict[tuple[str, str], bool | None] = field(default_factory=dict)
 
     def is_needed(self, region: str, namespace: str) -> bool:
-        """Return whether other clusters must have the identities of a namespace: it is global, or the database's."""
+        """Return whether other clusters must know the security identities of a namespace in `region`.
+
+        They must if the namespace is global (exported to Cluster Mesh), is the database's, or is "".
+        """
         if not namespace:
             return True
         if (region, namespace) not in self._global:

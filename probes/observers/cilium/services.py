@@ -65,7 +65,10 @@ def observe_services(
 
 
 def observe_offered_services(clusters: Clusters) -> tuple[list[GlobalService], list[Gap]]:
-    """List each region's declared global Services, with its own backends and those that the other clusters share."""
+    """Return each region's declared global Services with their backend counts, and gaps for unreadable clusters.
+
+    The counts come from the Kubernetes API: the region's own ready backends, and those that other clusters share.
+    """
     gaps: list[Gap] = []
     declared = _declared_services(clusters, gaps)
     if not any(declared.values()):
@@ -123,7 +126,7 @@ def _declared_services(clusters: Clusters, gaps: list[Gap]) -> dict[str, list[Ku
 
 
 def annotation_enabled(service: KubeObject, names: Iterable[str], default: str) -> bool:
-    """Return whether the first of these annotations that is present, or else `default`, is "true"."""
+    """Return whether a Service's annotation is "true", using the first of `names` that it has, or else `default`."""
     annotations = service["metadata"].get("annotations") or {}
     return str(next((annotations[name] for name in names if name in annotations), default)).lower() == "true"
 
@@ -161,7 +164,7 @@ def _global_manifests(service: KubeObject) -> list[KubeObject]:
 
 
 def _known_backends(cluster: Cluster, pod: ProbePod, service: KubeObject) -> set[IPv4Address]:
-    """Return the backends that the agent on the pod's node reports. Raises ProbeError."""
+    """Return a Service's backend IPs, as listed by the Cilium agent on the node of `pod`. Raises ProbeError."""
     entries = query_agent(cluster, find_agent(cluster, pod.node), SERVICES)["services"].read(parse_services)
     return {
         address for entry in entries if (entry.namespace, entry.name) == _key(service) for address in entry.backends

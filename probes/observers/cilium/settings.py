@@ -307,9 +307,9 @@ def troubleshoot(
 
 
 def _conclusive_report(reports: Iterable[TroubleshootReport]) -> TroubleshootReport | None:
-    """Return the report that decides repeated attempts on one kvstore: a success, or else the second failure.
+    """Return the final report of repeated attempts to connect to a kvstore: a success, or else the second failure.
 
-    Read timeouts are ignored. Return None if no report decides yet.
+    Read timeouts are ignored. Return None if there has been neither a success nor a second failure.
     """
     counted = [report for report in reports if not is_read_timeout(report.error)]
     return next((report for index, report in enumerate(counted) if index > 0 or not report.error), None)

@@ -212,7 +212,10 @@ def _kvstore_hosts(cluster: Cluster) -> dict[str, tuple[IPv4Address, ...]]:
 
 
 def _cluster_ip_endpoints(cluster: Cluster, name: str) -> list[DatastoreEndpoint]:
-    """Return the ClusterIP and port of the cluster's clustermesh-apiserver Service, even a LoadBalancer; or []."""
+    """Return the ClusterIP and port of the cluster's clustermesh-apiserver Service; [] if it has no IPv4 ClusterIP.
+
+    The ClusterIP is used even if the Service is a LoadBalancer. `name` is the cluster's name in Cluster Mesh.
+    """
     spec = _service_spec(cluster)
     address = parse_ipv4(spec.get("clusterIP"))
     return [DatastoreEndpoint(name, address, int(spec["ports"][0]["port"]))] if address else []

@@ -189,7 +189,11 @@ def probe_global_service(
 def connect_to_service(
     cluster: Cluster, source: ProbePod, service: GlobalTestService, backends: Sequence[ProbePod], known: tuple[str, ...]
 ) -> LoadBalancingTrial:
-    """Connect to the Service and, as a control, directly to one backend per region. Raises ProbeError."""
+    """Connect repeatedly from `source` to the global test Service, and count the connections each region served.
+
+    As a control, it also connects directly to one of the `backends` per region. `known` names the clusters for which
+    the source's node has backends, and is copied into the result. Raises ProbeError.
+    """
     peers = list({pod.region: pod for pod in backends}.values())
     control = BatchSpec(kind="tcp", targets=[peer.control for peer in peers], timeout=TIMEOUT_S)
     operation = ops.probe(batches=[service.connections(source, backends), control])

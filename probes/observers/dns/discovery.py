@@ -147,7 +147,9 @@ def kube_dns_domain(pod: KubeObject) -> str:
 
 
 def read_configuration(cluster: Cluster, servers: ClusterDns) -> DnsConfiguration:
-    """Read the configuration of the DNS servers; `coredns` and `coredns-custom` if no pod refers to one.
+    """Read the DNS servers' configuration from the ConfigMaps that their pods mount.
+
+    If no pod's flags name a configuration, the ConfigMaps `coredns` and `coredns-custom` are read.
 
     Raises:
         ProbeError: it is unreadable or not in a ConfigMap, or the servers have different ones.
@@ -276,7 +278,7 @@ def _labels(item: KubeObject) -> Mapping[str, str]:
 
 
 def _flag(container: KubeObject, name: str) -> str:
-    """Return the value of a Go flag, which has one or two dashes and an optional equals sign."""
+    """Return the value of a container's Go flag (one or two dashes, with or without "="), or "" if it is not set."""
     words: list[str] = [*(container.get("command") or ()), *(container.get("args") or ())]
     for word, following in zip(words, [*words[1:], ""], strict=False):
         flag, equals, value = word.partition("=")

@@ -658,9 +658,10 @@ def service_paths(
 def _query_paths(
     by_region: Mapping[str, DnsObjects], source: NodeKey, zone: str, servers: Sequence[NodeKey] = ()
 ) -> NodePaths:
-    """Return the node pairs that a query from the node `source` may cross.
+    """Return the (source, target) node pairs that a DNS query from the node `source` may cross.
 
     A query goes to a local DNS server, and from there to a DNS server in the region `zone`, if that is remote.
+    `servers` are the nodes of the local DNS servers to consider; by default all.
     """
     local = servers or _server_nodes(by_region, source[0])
     remote = _server_nodes(by_region, zone) if zone != source[0] else []
@@ -695,7 +696,10 @@ def _database_queries(
 def _resolver_queries(
     plan: Plan, facts: Dns, client: str, owner: str, local: Callable[..., DnsQuery]
 ) -> Iterator[DnsQuery]:
-    """Yield the AAAA and search-path queries that Go and libc also send, and wait for, to resolve database names."""
+    """Yield the AAAA and search-path queries that Go and libc also send, and wait for, to resolve database names.
+
+    They are sent in the region `client`, for the database names of the region `owner`. `local` builds each query.
+    """
     database, pods = database_of(plan), _pod_names(plan, owner, facts.members)
     for pod in pods:
         yield local(QueryPurpose.IPV6, database.pod_fqdn(owner, pod), owner, kind="AAAA")
@@ -717,7 +721,10 @@ def _pod_names(plan: Plan, region: str, members: Iterable[DatabasePodDns]) -> li
 
 
 def _direct_queries(plan: Plan, facts: Dns, region: str, host: str) -> Iterator[DnsQuery]:
-    """Yield a UDP and a TCP query for each upstream of a remote zone, with the name that the forwarder would send."""
+    """Yield a UDP and a TCP query directly to each DNS server to which `region` forwards other regions' zones.
+
+    Each asks for the name that the forwarder would send to look up `host` in that zone.
+    """
     upstreams: dict[tuple[IPv4Address, int], tuple[str, str]] = {}
     for other in plan.others(region):
         if rule := remote_forward(plan, facts, region, other.name, host):

@@ -86,7 +86,10 @@ def query_database(
 
 
 def without_clients(facts: Database, region: str, error: Exception) -> Database:
-    """Replace the results of a region without a probe pod by a gap: its requests were never sent."""
+    """Return `facts` with the gateway, health and canary results of `region` replaced by a gap for `error`.
+
+    It is for a region without a probe pod, whose requests were never sent.
+    """
     gap = Gap.of(region, "the database's clients", error, ("gateways", "health", "canaries", "pods"))
     return replace(
         facts,
@@ -98,7 +101,7 @@ def without_clients(facts: Database, region: str, error: Exception) -> Database:
 
 
 def check_own_throughput(clusters: Clusters, probe_set: ProbeSet, row: CrossRegionRead) -> CrossRegionRead:
-    """Return the result of reading a large row across regions, with a failed control if the runner's link is slow.
+    """Return `row`, a cross-region read of a large row, marked with a control failure if the runner's link is slow.
 
     The row also travels between the runner and the client pods, which is not the network under test. If the read failed
     twice, that link is timed by echoing the row's size in bytes through the client pods of both regions.
@@ -121,7 +124,10 @@ def check_own_throughput(clusters: Clusters, probe_set: ProbeSet, row: CrossRegi
 
 
 def observe_without_login(clusters: Clusters, tunnels: Tunnels, unlisted: Collection[str] = ()) -> Database:
-    """Collect health and range counts from the HTTP port. Raises ProbeError."""
+    """Collect the database's health and range counts from its HTTP port, without an SQL login. Raises ProbeError.
+
+    In the `unlisted` regions, the database pods are not listed, and their planned names are used.
+    """
     plan, members = database_of(clusters.fleet.plan), member_cache(clusters, unlisted)
     members.refresh()
     parts = (*adapter.STATUS_PARTS, *adapter.WRITE_PARTS, "gateways")

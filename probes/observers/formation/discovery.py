@@ -84,7 +84,10 @@ def _engine(container: KubeObject) -> str:
 
 
 def _ports(container: KubeObject) -> tuple[int, ...]:
-    """Read the ports from the start flags, or else from the container's named ports."""
+    """Return a database container's SQL, HTTP and RPC ports, in that order and without duplicates.
+
+    Each comes from the flags of `cockroach start`, or else from the container's named ports, or else is the default.
+    """
     start = try_parse_start(command_of(container)) or StartCommand("", ())
     named = {port.get("name"): port["containerPort"] for port in container.get("ports") or ()}
 

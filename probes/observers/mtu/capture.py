@@ -60,7 +60,10 @@ class _Assembler:
         self.labels[name] = len(self.instructions)
 
     def program(self, snap_length: int) -> BpfProgram:
-        """Append the reject and accept instructions, and resolve the labels."""
+        """Return the finished BPF program, with its reject and accept instructions appended and its labels resolved.
+
+        The program captures the first `snap_length` bytes of an accepted packet.
+        """
         self.label(_REJECT)
         self.emit(_RETURN, 0)
         self.label(_ACCEPT)
@@ -215,7 +218,7 @@ def _ipv4_only() -> _Assembler:
 
 
 def _accept_ports(code: _Assembler, ports: Sequence[int], header: int) -> None:
-    """Accept packets whose UDP header, at X + `header`, has one of the ports as source or destination."""
+    """Emit BPF that accepts a UDP packet from or to one of `ports`. Its UDP header is at register X + `header`."""
     for offset in (header, header + 2):
         code.emit(_LOAD_HALF_AT_X, offset)
         for port in ports:

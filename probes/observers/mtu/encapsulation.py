@@ -239,7 +239,10 @@ class _EncapsulationObserver:
         ]
 
     def _filters(self, *, at_router: bool) -> tuple[BpfProgram, BpfProgram]:
-        """Return two BPF filters: one for packets to capture, and one for packets whose destination alone is kept."""
+        """Return two BPF filters: for packets to capture, and for packets of which only the destination is recorded.
+
+        The second is empty here. With `at_router`, the first leaves out the crafted packets.
+        """
         ports = (pod.udp_port for pod in self.pods.values())
         # A router would capture the crafted packets of all nodes, and none is needed there.
         return capture_filter(self.clusters.fleet.plan.pod_cidrs, ports, crafted=not at_router), ()
@@ -431,7 +434,10 @@ class _EncapsulationObserver:
         return f"{self.token}.{phase}.{injection.number}"
 
     def _send_errors(self, responses: AgentResponses, injections: Iterable[Injection]) -> dict[int, str]:
-        """Return the send errors by injection number, and record failed senders."""
+        """Return the error message of each crafted packet that could not be sent, by `Injection.number`.
+
+        A sender whose agent failed is recorded as a gap and in `failed_senders`.
+        """
         by_sender: dict[AgentHost, list[Injection]] = {}
         for injection in injections:
             by_sender.setdefault(injection.sender, []).append(injection)
@@ -623,7 +629,7 @@ def split_crafted(token: str, packets: Iterable[tuple[float, bytes]]) -> tuple[l
 def parse_tunnel_devices(
     region: str, node: str, links: Iterable[Link], encapsulation: Encapsulation, port: int | None = None
 ) -> list[TunnelInterface]:
-    """Return the devices of this encapsulation that are up, the CNI's first.
+    """Return the node's tunnel interfaces that use `encapsulation` and are up, with the CNI's own ones first.
 
     VNI 0 means any and becomes None. `port` is assumed for a device that reports none.
     """

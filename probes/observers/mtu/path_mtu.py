@@ -60,7 +60,7 @@ class TransferSpec:
     is_short: bool = False
 
     def size(self, plan: Plan) -> int:
-        """Return the bytes to send."""
+        """Return the number of bytes to send: the plan's `bulk_bytes`, at most `SHORT_TRANSFER_BYTES` if `is_short`."""
         return min(plan.bulk_bytes, SHORT_TRANSFER_BYTES) if self.is_short else plan.bulk_bytes
 
 

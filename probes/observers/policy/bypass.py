@@ -103,9 +103,9 @@ def _skipped_gap(bypass: _Bypass, control: FlowTrial, unhealthy: frozenset[int])
 
 
 def _bypasses(matrix: FlowMatrix) -> Iterator[_Bypass]:
-    """Yield the undeclared flows to database test pods through the nodes of the target's region.
+    """Yield the flows that try to reach an undeclared port of a database test pod through a NodePort.
 
-    A real database pod is never exposed through a NodePort.
+    They go through the nodes of the target's region. A real database pod is never exposed through a NodePort.
     """
     sources = [*matrix.no_role(), *one_per_region(matrix.senders(DATABASE))]
     for target in matrix.select(PeerKind.ROLE, DATABASE):

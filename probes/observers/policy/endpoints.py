@@ -54,9 +54,10 @@ class Endpoints:
 
 
 def discover_endpoints(clusters: Clusters, probe_set: ProbeSet) -> Endpoints:
-    """Find the endpoints of policy probes: two nodes per region, their probe pods, real pods, API, DNS and egress.
+    """Find the existing sources and targets for network policy probes.
 
-    The probe pods in the pod network get the listeners of test pods.
+    They are two nodes per region and their probe pods, real pods, API servers, cluster DNS and the egress host. The
+    probe pods in the pod network get the same listeners as test pods.
     """
     plan = clusters.fleet.plan
     assert plan.policy is not None
@@ -125,7 +126,11 @@ def _listening_probe_pods(
 def _in_cluster(
     clusters: Clusters, policy: PolicyPlan, probe_set: ProbeSet, cluster: Cluster
 ) -> tuple[list[FlowEndpoint], bool]:
-    """Return the real pods and the API server, and whether any pod has an IPv6 address. Raises ApiError."""
+    """Return (endpoints, has IPv6) for one cluster. Raises ApiError.
+
+    The endpoints are its API server and the real pods to probe for each policy role. The flag says whether any pod in
+    the pod network has an IPv6 address.
+    """
     pods, endpoints = without_non_members(cluster.items("/api/v1/pods"), clusters.fleet.plan, cluster.region), []
     sources = sending_roles(policy)
     # The pods of a role may have been replaced since the probe pods were created.

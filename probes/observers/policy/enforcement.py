@@ -169,7 +169,10 @@ def _with_scans(facts: Enforcement, scans: ScanResults) -> Enforcement:
 
 
 def _untested(clusters: Clusters, facts: Enforcement) -> Iterator[Gap]:
-    """Yield a gap for the probes that the tier or the kernel rules out."""
+    """Yield a gap for the policy probes that cannot be sent: from nodes and through NodePorts, or over SCTP.
+
+    The former need node probes to be allowed, and the latter a kernel on which an SCTP listener can start.
+    """
     if missing := missing_capability_verdict(clusters.fleet, frozenset({Capability.NODE_PROBES})):
         yield Gap("", "ingress from nodes and through NodePorts", missing.observed, (NODE_PROBES_DISABLED,))
     listening = {(pod.region, pod.node) for pod in facts.participants if pod.listening}
@@ -193,7 +196,10 @@ def _unrepresentative(plan: Plan, policies: Policies, endpoints: Sequence[FlowEn
 
 
 def _await_test_pods(clusters: Clusters, matrix: FlowMatrix, policies: Policies) -> None:
-    """Wait for the allowed flows of new pods, which policy admits only after their addresses have propagated."""
+    """Wait up to `budgets.pod_ready` until the allowed flows from and to the new test pods pass.
+
+    Policy admits these flows only after the pods' addresses have propagated.
+    """
     predictor = PolicyPredictor(clusters.fleet.plan, policies, matrix.participants())
     flows = [
         flow

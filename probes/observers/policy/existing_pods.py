@@ -69,7 +69,7 @@ def _is_represented(matrix: FlowMatrix, role: str, region: str) -> bool:
 
 
 def _further_probe_pods(clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix) -> Iterator[FlowEndpoint]:
-    """Yield a probe pod for each node of a database pod on which the matrix has none."""
+    """Yield a probe pod, only for port scans, on each node that has a database pod but no probe pod in `matrix`."""
     nodes = _database_nodes(matrix) - {
         endpoint.pod.node_key for endpoint in matrix.endpoints if endpoint.pod and endpoint.unrestricted
     }

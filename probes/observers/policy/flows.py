@@ -187,9 +187,10 @@ def unsent(endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> ObservedFlow:
 def await_flows(
     clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec], *, within: timedelta
 ) -> None:
-    """Poll until the flows pass or `within` elapses, ignoring those to pods that are down and those on dead paths.
+    """Poll until the flows pass or `within` elapses.
 
-    A timeout is not an error: later probes record the state.
+    Flows to pods that are down, or between nodes known not to reach each other, are ignored. A timeout is not an
+    error: later probes record the state.
     """
     to_running = (flow for flow in flows if not endpoints[flow.target].is_down)
     awaited = [flow for flow in to_running if not is_on_dead_path(clusters, endpoints, flow)]
@@ -295,14 +296,14 @@ class _SourcePlan:
     controls: dict[FlowSpec, None] = field(default_factory=dict)
 
     def batches(self, phase: int) -> list[tuple[str, list[FlowSpec]]]:
-        """Return the flows of a phase, grouped by probe kind. Phases 0 and 2 are the controls."""
+        """Return (probe kind, flows) for each kind in a phase. Phase 1 has the flows; 0 and 2 have their controls."""
         kinds: dict[str, list[FlowSpec]] = {}
         for flow in self.flows if phase == 1 else self.controls:
             kinds.setdefault(flow.kind, []).append(flow)
         return list(kinds.items())
 
     def operations(self, endpoints: Sequence[FlowEndpoint], timeout: float, tries: int) -> list[Operation[object]]:
-        """Return one agent operation per phase."""
+        """Return three agent operations, which send the controls, the flows, and the controls again."""
         return [
             ops.probe(
                 batches=[
@@ -322,7 +323,7 @@ class _SourcePlan:
         ]
 
     def read(self, phase: int, run: AgentRun | ProbeError) -> Iterable[tuple[FlowSpec, _ProbeResult]]:
-        """Yield the result of each flow of a phase."""
+        """Yield (flow, result) for each probe of `phase` (1: flows; 0 and 2: controls). An error is inconclusive."""
         response: Response = {"error": str(run)} if isinstance(run, ProbeError) else run.operations[phase]
         if "error" in response:
             for _kind, flows in self.batches(phase):

@@ -105,7 +105,10 @@ def _with_tiers(verb: str, resources: Iterable[tuple[str, str]], purpose: str) -
 
 
 def dry_run_policies(clusters: Clusters, objects: Iterable[PolicyObject]) -> Policies:
-    """Dry-run each policy in its cluster. An error other than a validation failure becomes a gap."""
+    """Submit each policy to its API server as a dry run, and return the verdicts in `Policies.admissions`.
+
+    An error other than a validation failure becomes a gap.
+    """
     unmodelled = {version for version, *_ in OTHER_POLICIES}
     submitted = [policy for policy in objects if policy.kind in RESUBMITTED and policy.api_version not in unmodelled]
     results = clusters.each(submitted, lambda policy: policy.region, _dry_run)

@@ -25,7 +25,7 @@ class Peer:
 
     @property
     def participant(self) -> Participant:
-        """The peer's description in the facts."""
+        """The peer's region, kind, name, address and role, as recorded in the facts."""
         return self.endpoint.participant
 
     @property
@@ -78,7 +78,7 @@ class FlowMatrix:
 
     @property
     def admits_probes(self) -> bool:
-        """Whether no firewall keeps the probe pods of different regions apart."""
+        """Whether probe pods may reach other regions: True unless a firewall is declared between the regions."""
         return not self.firewalled_ports
 
     @cached_property
@@ -165,7 +165,7 @@ class FlowMatrix:
         return list(dict.fromkeys(flows))
 
     def declared_flows(self) -> list[FlowSpec]:
-        """Return the flows to database pods that the intent declares, from every pod that can send."""
+        """Return the flows to database pods that the plan's `policy` allows, from every pod that can send probes."""
         database = [*self.select(PeerKind.MEMBER, DATABASE), *self.select(PeerKind.ROLE, DATABASE)]
         others = [pod for role in self._other_roles() for pod in self.senders(role)]
         return [
@@ -263,7 +263,10 @@ class FlowMatrix:
                     yield source.flow_to(target, protocol.lower(), port, must_pass=True)
 
     def _from_nodes(self, database: Sequence[Peer]) -> Iterator[FlowSpec]:
-        """Yield the flows from one node per region to pods on other nodes. A pod's own node is always allowed."""
+        """Yield the flows from one node per region to the `database` pods on other nodes.
+
+        Pods on the same node are skipped, because policy always allows traffic from a pod's own node.
+        """
         for node, pod in product(one_per_region(self.select(PeerKind.NODE)), database):
             if not pod.shares_node(node):
                 controls = self.controls(node, pod)
@@ -280,9 +283,10 @@ class FlowMatrix:
                     yield source.flow_to(target, "udp-fragments", port, mode=ProbeMode.FRAGMENTED, controls=controls)
 
     def controls(self, source: Peer, target: Peer, port: int = 0) -> tuple[FlowSpec, ...]:
-        """Return the flows that must pass for a timeout between two peers to prove a denial.
+        """Return the control flows for a probe from `source` to `target`.
 
-        `port` is a TCP port of a target that has no test listeners.
+        A timeout of that probe proves a policy denial only if these flows pass. `port` is a TCP port of a target that
+        has no test listeners.
         """
         if direct := self._first_allowed([source], [target]):
             return (direct,)
@@ -311,7 +315,11 @@ class FlowMatrix:
         return source.flow_to(neighbour, "tcp", neighbour.any_tcp_port) if neighbour else None
 
     def _egress_controls(self, source: Peer, target: Peer, kind: str, port: int) -> tuple[FlowSpec, ...]:
-        """Return an allowed flow from the source, and a flow to the target from a probe pod near the source."""
+        """Return the control flows for an egress probe, which show that `source` can send and `target` responds.
+
+        One is an allowed flow from the source. The other goes to the target from a probe pod near the source or, with a
+        firewall between the regions, near the target if it is in one. Each is left out if no suitable pod exists.
+        """
         outbound = self._first_allowed([source], [*self.senders(DATABASE, target.region), *self.senders(DATABASE)])
         near = source if self.admits_probes or not target.region else target
         neighbour = next((probe for probe in self.probes_near(near) if probe != target), None)
@@ -325,7 +333,10 @@ class FlowMatrix:
         return None
 
     def allowed_ports(self, source: Peer, target: Peer) -> frozenset[int]:
-        """Return the TCP ports that the intent allows from source to target, and that no firewall may close."""
+        """Return the TCP ports that the plan's `policy` allows from `source` to `target`.
+
+        Between regions, the `firewalled_ports` are left out.
+        """
         intended = self._intended_ports(source, target)
         return intended if source.region == target.region else intended - self.firewalled_ports
 

@@ -243,7 +243,10 @@ def _read_services(cluster: Cluster) -> Iterator[PolicyService]:
 
 
 def _read_settings(cluster: Cluster, cni: Cni) -> Iterator[tuple[str, str, str]]:
-    """Yield the settings of the planned CNI or, with native routing, of each engine that has agents."""
+    """Yield (region, setting name, value) for the Calico or Cilium settings of a cluster.
+
+    They are those of the planned CNI or, with native routing, of each of the two that has agents running.
+    """
     agents: dict[Engine, list[KubeObject]] = {engine: [] for engine in Engine}
     for name, engine in AGENTS.items():
         if cni is Cni.NATIVE or (cni is Cni.CALICO_BGP) == (engine is Engine.CALICO):

@@ -106,7 +106,7 @@ class RegionNeeds:
     Attributes:
         roles: the policy roles that no existing pod represents; the database's if no real database pod can send.
         scan_nodes: the nodes with a database pod that no probe pod can scan.
-        database: whether pods with the database labels are of any use, because policy treats them like the real ones.
+        database: whether policy treats test pods with the database labels like the real ones, so that they are useful.
     """
 
     roles: Collection[str]
@@ -225,7 +225,7 @@ def _start_test_pods(
 
 
 def pick_nodes(probe_set: ProbeSet, region: str) -> list[str]:
-    """Return two nodes of the region that run probe pods: the same node twice if there is only one, or none."""
+    """Return the names of two of the region's nodes with probe pods; one name twice if there is one, [] if none."""
     nodes = list(dict.fromkeys(pod.node for pod in probe_set.on_pods() if pod.region == region))
     return [nodes[0], nodes[1 % len(nodes)]] if nodes else []
 
@@ -239,7 +239,10 @@ def matrix_manifests(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> l
 
 
 def roles_with_test_pods(policy: PolicyPlan) -> list[str]:
-    """Return the roles that get test pods: the database, and those without a namespace. Probe pods are the clients."""
+    """Return the names of the policy roles that get test pods: the database, and the roles that name no namespace.
+
+    The client role gets none, because the probe pods act as clients.
+    """
     others = (role.name for role in policy.roles if role.name not in (DATABASE, CLIENT) and not role.namespaces)
     return [DATABASE, *others]
 
@@ -270,12 +273,12 @@ def plan_test_pods(fleet: Fleet, probe_set: ProbeSet, region: str, needs: Region
 
 
 def _with_node_ports(fleet: Fleet, test_pod: PolicyPod, ports: tuple[int, ...]) -> PolicyPod:
-    """Return the test pod with `ports` to expose as NodePorts; with none if host-network probes are disabled."""
+    """Return the test pod with `exposed_ports` set to `ports`, or to () if host-network probes are disabled."""
     return replace(test_pod, exposed_ports=ports if Capability.NODE_PROBES in fleet.effective_capabilities else ())
 
 
 def _exposed_ports(policy: PolicyPlan) -> tuple[int, ...]:
-    """Return one declared and one undeclared database port."""
+    """Return the ports to expose as NodePorts: one that policy allows to the database, and one that it does not."""
     declared = next((port for flow in policy.allow if flow.target == DATABASE for port in flow.ports), UNDECLARED_PORT)
     return tuple(dict.fromkeys((declared, undeclared_port(policy))))
 
@@ -306,13 +309,16 @@ def _manifest(fleet: Fleet, policy: PolicyPlan, test_pod: PolicyPod, run: str, e
 def listen_in_new_pod(
     cluster: Cluster, pod: ProbePod, *, ports: Sequence[int]
 ) -> tuple[ProbePod, tuple[tuple[str, int], ...]]:
-    """Start listeners in a new test pod. Return the pod, with a TCP port for self-checks, and the bound ports."""
+    """Start listeners on `ports` in a new test pod, and return (pod, the bound (protocol, port) pairs).
+
+    The returned pod has its first bound TCP port as `tcp_port`, for self-checks.
+    """
     listeners = start_listeners(cluster, pod, ports)
     return replace(pod, tcp_port=next(port for protocol, port in listeners if protocol == "TCP")), listeners
 
 
 def start_listeners(cluster: Cluster, pod: ProbePod, ports: Sequence[int]) -> tuple[tuple[str, int], ...]:
-    """Listen on TCP, UDP and SCTP ports, and return those that were bound. Raises ProbeError."""
+    """Listen on `ports` in a pod with TCP, UDP and SCTP; return the bound (protocol, port) pairs. Raises ProbeError."""
     by_protocol = dict.fromkeys(("tcp", "udp", "sctp"), ports)
     return start_port_listeners(cluster, pod, LISTENER_SUFFIX, by_protocol, ttl=POD_TTL)
 

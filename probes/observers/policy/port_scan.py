@@ -98,7 +98,7 @@ def sweep_ports(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> S
 def begin_scans(clusters: Clusters, matrix: FlowMatrix, pairs: Iterable[tuple[int, int]]) -> ScanBatch:
     """Return a batch that splits (source, target) index pairs into scans to run and earlier results to reuse.
 
-    A scan counts as passed if it reached exactly the declared ports.
+    An earlier scan that reached exactly the declared ports counts as passed, so it is reused despite cluster changes.
     """
 
     def describe(pair: tuple[int, int]) -> Measurement:
@@ -121,10 +121,10 @@ def kept_scans(batch: ScanBatch) -> list[PortScan]:
 
 
 def is_conclusive(sweep: PortScan, budget: ScanBudget) -> bool:
-    """Return whether a port scan needs no repetition.
+    """Return whether a port scan's result is final, so that the scan need not be repeated.
 
-    Its control must not have failed, it must have no packet loss or undecided port, and it must not have been limited
-    to a sample of ports by a budget that a retry could raise.
+    It is False if the control failed, packets were lost or a port is undecided. It is also False if `budget` limited
+    the scan to a sample of ports and a retry could allow more.
     """
     narrowed = sweep.limited_by and not budget.is_known
     return sweep.control is not False and not (sweep.undecided or sweep.lossy or narrowed)
@@ -186,7 +186,7 @@ def tcp_sweep(source: int, target: int, sample: Sequence[int], *passes: PortScan
 
 
 def _pairs(matrix: FlowMatrix) -> Iterator[tuple[int, int]]:
-    """Pair the first database pod of each region with the last one of every other."""
+    """Yield (source, target) endpoint indexes: each region's first database pod, and each other region's last."""
     for sources, targets in permutations(by_region(matrix.senders(DATABASE)), 2):
         yield sources[0].index, targets[-1].index
 

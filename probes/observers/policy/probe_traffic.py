@@ -111,7 +111,10 @@ class ProbeTraffic:
         return next((gap for gap in gaps if gap.region == region), None)
 
     def obstacles(self, region: str) -> list[Obstacle]:
-        """Return the policies that deny or may deny probe traffic in a region, with remedies; [] if it is unread."""
+        """Return the policies that deny or may deny probe traffic in a region, each with its remedy.
+
+        Return [] if the region's policies, pods or namespaces could not be read.
+        """
         if self.unread(region):
             return []
         denials = []
@@ -179,11 +182,18 @@ class ProbeTraffic:
         }
 
     def restricted(self, region: str) -> set[tuple[str, Direction]]:
-        """Return the (namespace, direction) pairs in which the probes need the policies of `meshproof rbac`."""
+        """Return the (namespace, direction) pairs in which a region's own policies deny or may deny probe traffic.
+
+        There, the probes need the policies of `meshproof rbac`.
+        """
         return {(need.pod.namespace, need.direction) for need, _ in self._denials(self._without_manifest, region)}
 
     def engine(self, region: str) -> Engine:
-        """Return the policy engine whose policy kind to create. A managed Cilium may enforce only NetworkPolicy."""
+        """Return which kind of network policy to create in a region: that of Calico, Cilium or Kubernetes.
+
+        A managed Cilium may enforce only NetworkPolicy, so Cilium's kind is chosen only with Cluster Mesh, or if the
+        region already has such policies.
+        """
         versions = (policy.api_version for policy in self._policies.objects if policy.region == region)
         uses_cilium_kinds = self._snapshot.options.meshed or any(
             version.startswith(CILIUM_GROUP) for version in versions

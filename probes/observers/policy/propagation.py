@@ -56,7 +56,7 @@ class _Case:
 
 
 def new_pod_flows(matrix: FlowMatrix) -> list[FlowSpec]:
-    """Return the allowed and denied flows to probe to new database test pods, before their labels are changed."""
+    """Return the flows that test policy on new database test pods before they are relabelled: allowed and denied."""
     return [flow for case in _cases(matrix) for flow in case.flows(ProbeMode.NEW_POD)]
 
 
@@ -148,10 +148,11 @@ def _probe_relabelled(clusters: Clusters, matrix: FlowMatrix, case: _Case) -> tu
 def _probe_without_labels(
     clusters: Clusters, matrix: FlowMatrix, flows: Sequence[FlowSpec], *, declared: FlowSpec
 ) -> tuple[FlowTrial, ...]:
-    """Repeat `flows` until the source of `declared` treats the unlabelled target like a pod without a role.
+    """Probe `flows` to a pod whose database labels were removed, until the change has propagated. Return the trials.
 
-    That is the only evidence that the source's cluster has seen the label change, because the outcome of `flows` is
-    decided on the target's node. Return the last trials.
+    `declared` is a flow that policy allowed to the labelled pod. The change has propagated once that flow passes or
+    fails just like the same flow to a pod without a role. That is the only evidence that its source's cluster has seen
+    the change, because the outcome of `flows` is decided on the target's node. Only the last round is returned.
     """
     compared = []
     if neighbours := _no_role_neighbours(matrix, matrix.peers[declared.target]):
@@ -176,9 +177,9 @@ def _set_labels(cluster: Cluster, pod: ProbePod, labels: Mapping[str, str | None
 
 
 def _without_labels(matrix: FlowMatrix, denied: FlowSpec) -> FlowSpec:
-    """Return a denied flow as one that must pass, for when its target has lost the database labels.
+    """Return a copy of the `denied` flow that must pass, to probe after its target has lost the database labels.
 
-    Its control is the same flow to the pod without a role on the target's node.
+    The copy's control is the same flow to the pod without a role on the target's node.
     """
     source = matrix.peers[denied.source]
     neighbours = _no_role_neighbours(matrix, matrix.peers[denied.target])
@@ -219,7 +220,11 @@ def _hold(
     connected: threading.Event,
     stop: threading.Event,
 ) -> tuple[ProbeOutcome, str]:
-    """Hold a connection until `stop` is set. Return OPEN if it still carried data at the end."""
+    """Keep a connection from `source` to `target` open until `stop` is set, and return (outcome, description).
+
+    The outcome is OPEN if it still carried data at the end, DROPPED if it had stalled, and INCONCLUSIVE if the agent
+    failed. `connected` is set once the connection works, or at the latest when the agent ends.
+    """
     pod = source.pod
     assert pod is not None
     operation = ops.hold(

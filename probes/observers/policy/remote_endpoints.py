@@ -77,7 +77,10 @@ def _parse_cidrs(texts: Iterable[str]) -> Iterator[IPv4Network]:
 
 
 def read_identities(clusters: Clusters, pods: Collection[PolicyEndpoint]) -> Policies:
-    """Read which of the pods each Cilium agent has in its ipcache or in audit mode, and its remote clusters' status."""
+    """Read from each Cilium agent which remote `pods` its ipcache knows, and the status of its remote clusters.
+
+    The result also lists the `pods` for which an agent has policy in audit mode.
+    """
     addresses = {pod.address: pod.region for pod in pods if pod.address is not None}
     commands = {"ipcache": ipcache_lookup_command(addresses), "status": '"$cilium" status -o json'}
     commands["endpoints"] = '"$cilium" endpoint list'

@@ -130,7 +130,10 @@ def _probe_after_convergence(
     *,
     must_pass: bool,
 ) -> TrialBatch:
-    """Wait up to the convergence budget for `watched` to pass (or fail, unless `must_pass`), then probe `flows`."""
+    """Wait for a policy change to take effect, for at most the convergence budget, and then probe `flows`.
+
+    It has taken effect when all `watched` flows pass or, if `must_pass` is False, when they all fail.
+    """
     poll(
         lambda: quick_probe(clusters, endpoints, watched).trials,
         until=lambda trials: all((trial.outcome is ProbeOutcome.OPEN) is must_pass for trial in trials),

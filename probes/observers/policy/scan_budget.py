@@ -51,7 +51,10 @@ class ScanBudget:
         return not (self.gaps or self.conntrack.gaps or self.degraded)
 
     def local_objection(self, node: NodeKey, *, rate: int) -> str:
-        """Return why a same-node scan at `rate` ports/s may not cover all ports, or "". Nothing is reserved."""
+        """Return why a scan of all ports within one node, at `rate` ports/s, is refused; "" if it is allowed.
+
+        Unlike `reserve`, it reserves no conntrack entries.
+        """
         return self._objection(node, node, rate)
 
     def reserve(self, source: Participant, target: Participant, *, rate: int) -> str:

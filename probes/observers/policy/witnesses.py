@@ -76,7 +76,7 @@ def probe_witnesses(
 
 
 class _VantagePoints:
-    """The available probe endpoints, each with its counterpart in the policy model."""
+    """The endpoints from and to which undeclared flows can be probed, each with its `Endpoint` in the policy model."""
 
     def __init__(self, clusters: Clusters, snapshot: PolicySnapshot) -> None:
         self._plan, self._snapshot = clusters.fleet.plan, snapshot

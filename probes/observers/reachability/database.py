@@ -72,7 +72,7 @@ Node = tuple[str, str]
 
 @observer("database_ports", after=["loss"], network=NetworkUse.QUIET, cross_region=True, needs_database=True)
 def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabasePorts:
-    """Exchange full-size segments from every node with the ports that the policy intent opens to clients."""
+    """Test from every node whether full-size TCP segments pass to and from the database ports open to clients."""
     clients = tuple(replace(pod, client_only=False) for pod in probe_set.clients())
     plan, prober = clusters.fleet.plan, PairProber(clusters, replace(probe_set, pods=clients))
     members = _members(clusters, prober)
@@ -180,7 +180,10 @@ def confirm_delays(
     exchanges: list[PayloadExchange],
     time_again: Callable[[Collection[PayloadExchange]], Mapping[PayloadExchange, tuple[int, ...]]],
 ) -> list[PayloadExchange]:
-    """Time the exchanges whose RTT exceeds its limit again. Return all, the repeated ones with `later_rtts_us`."""
+    """Measure the RTT again, with `time_again`, for each payload exchange whose RTT exceeds its limit.
+
+    Return all `exchanges`, with the new RTTs in `later_rtts_us` of those that were measured again.
+    """
     tried: set[PayloadExchange] = set()
     while True:  # lower RTTs lower the limit of their peers, so that further exchanges can exceed it
         delayed = delayed_exchanges(budgets, exchange_rtt_limits(budgets, exchanges))
@@ -240,7 +243,10 @@ def _service_paths(clusters: Clusters, prober: PairProber, members: Sequence[Mem
 def _exchange_and_dial(
     cluster: Cluster, source: ProbePod, database: DatabasePlan, targets: Sequence[tuple[MemberPod, int]]
 ) -> list[PayloadExchange]:
-    """Exchange large payloads with each database port, then time a dial to those that answer. Raises ProbeError."""
+    """Exchange large payloads with each (database pod, port), then time new connections to those that answer.
+
+    Return one result per target, in order. Raises ProbeError.
+    """
     exchanges = list(exchange_payloads(cluster, source, database, targets))
     requests: dict[int, DialTarget] = {}
     for index, (pod, port) in enumerate(targets):

@@ -71,7 +71,10 @@ def _hold_and_beat(prober: PairProber, *, check: bool) -> list[list[tuple[list[N
 
 
 def _beat(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Results]]:
-    """Start heartbeats between a sample of nodes in different regions or, with `check`, read their results."""
+    """Start heartbeats between a sample of nodes in different regions or, with `check`, read their results.
+
+    Return (node pairs, agent results) for each source node.
+    """
     regions = [list(nodes) for _, nodes in groupby(sorted(prober.nodes()), key=itemgetter(0))]
     count = max(1, MAX_HEARTBEATS // max(1, len(regions) * (len(regions) - 1)))
     planned = plan_pairs((node for nodes in regions for node in nodes[:count]), peers=1)

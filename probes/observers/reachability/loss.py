@@ -81,7 +81,10 @@ def _cost(flows: int, segments: int, datagrams: int) -> int:
 
 
 def _losses(sample: LossSample) -> int:
-    """Count the lost packets and failed flows of a sample. UDP that does not work at all needs no second sample."""
+    """Count the lost packets and failed flows of a sample.
+
+    Lost UDP datagrams are not counted if all were lost, because UDP that does not work at all needs no second sample.
+    """
     return sample.lost_segments + sample.delayed + len(sample.stuck) + sample.lost_datagrams % (sample.datagrams or 1)
 
 

@@ -51,7 +51,7 @@ def observe_reachability(clusters: Clusters, probe_set: ProbeSet) -> Reachabilit
 
 
 def _listen_on_ipv6(clusters: Clusters, probe_set: ProbeSet) -> ProbeSet:
-    """Return the pod-network probes with IPv6 listeners, and a gap for each that has none."""
+    """Start IPv6 listeners in the pod-network probe pods; return a set of those pods, with a gap for each failure."""
 
     def listen(cluster: Cluster, pod: ProbePod) -> ProbePod:
         pod, ports = pod.over_ipv6(clusters.fleet.plan), {"tcp": [pod.tcp_port], "udp": [pod.udp_port]}
@@ -176,7 +176,7 @@ def _run(cluster: Cluster, pod: ProbePod, targets: list[ProbePod]) -> AgentRun:
 
 
 def read_health(endpoint: int, run: AgentRun | ProbeError) -> AgentHealth:
-    """Derive an agent's health from its result or error."""
+    """Return whether a probe agent ran and passed its self-check, as a fact. `endpoint` is its pod's index."""
     if isinstance(run, ProbeError):
         return AgentHealth(endpoint, loopback_ok=False, error=str(run), reason=run.gap_reason)
     return AgentHealth(endpoint, not run.control_failure, run.retries, run.control_failure)

@@ -37,7 +37,7 @@ Results = Sequence[Response]
 
 
 class PairProber:
-    """Probes between the nodes of a probe set. `gaps` collects what could not be observed."""
+    """A sender of probes between pairs of nodes, within the traffic limit. `gaps` collects what was not observed."""
 
     def __init__(self, clusters: Clusters, probe_set: ProbeSet) -> None:
         self._clusters = clusters
@@ -50,7 +50,7 @@ class PairProber:
         self._spent = Counter[str]()
 
     def nodes(self, *, on_host: bool = False) -> list[tuple[str, str]]:
-        """Return the (region, node) of each node with a probe pod: in the host network if `on_host`, else not."""
+        """Return (region, node) for each node with a probe pod in the pod network or, with `on_host`, host network."""
         return [node for node, host in self._pods if host == on_host]
 
     def pod(self, node: tuple[str, str], *, on_host: bool = False) -> ProbePod:
@@ -76,9 +76,9 @@ class PairProber:
         self._spent[purpose] += size
 
     def plan(self, purpose: str, cost: float) -> list[NodePair]:
-        """Return as many node pairs, at `cost` bytes each, as the traffic limit allows.
+        """Return as many node pairs to probe, at `cost` bytes each, as fit in the traffic limit's share for `purpose`.
 
-        If they cannot cover every node, record a gap and return [].
+        If that many pairs cannot cover every node, record a gap and return [].
         """
         pairs = affordable_pairs(self.nodes(), self.affordable(purpose, cost))
         if not pairs and len({region for region, _ in self.nodes()}) > 1:

@@ -81,7 +81,11 @@ def _probe_existing(clusters: Clusters, probe_set: ProbeSet) -> Paths:
 
 
 def _identifying_records(clusters: Clusters) -> tuple[dict[str, IPv4Address], dict[str, str]]:
-    """Return by region a DNS pod's IP, if known, and a name whose record identifies the responding cluster."""
+    """Return two mappings by region: the IP of a DNS pod, if known, and a DNS name to query.
+
+    The record of that name shows which cluster has responded. It is the name of that DNS pod's endpoint, or else of the
+    `kubernetes` Service.
+    """
     plan, endpoints = clusters.fleet.plan, {}
     names = {region.name: region.api_service_name for region in plan.regions}
     for region, dns in clusters.each_region(

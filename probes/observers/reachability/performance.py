@@ -126,10 +126,10 @@ def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerforma
 def _measure_throughput(
     transfers: Transfers, compared: list[NodePair], budgets: Budgets, condition: DatabaseCondition
 ) -> tuple[list[ThroughputSample], dict[NodePair, ThroughputSample]]:
-    """Return short throughput samples that cover every node, and samples by pair that compare pods with nodes.
+    """Measure throughput, and return (short samples that cover every node, samples by pair for `compared`).
 
-    A degraded database rules out the comparison. The short samples are still taken if the cause of the degradation
-    is unknown, because it may be a slow path.
+    The `compared` pairs are measured between both their pods and their nodes, unless the database is degraded. The
+    short samples are then taken only if the cause of the degradation is unknown, because it may be a slow path.
     """
     samples = [] if condition.explained else _measure_nodes(transfers, budgets)  # first: it finds the pods' MSS
     if not condition.degraded:
@@ -288,7 +288,7 @@ class SourceGroups:
 
     @property
     def has_grown(self) -> bool:
-        """Whether the last group had more sources of a region than the first."""
+        """Whether the group that was taken last has more source nodes from some region than the first group had."""
         taken = {region: len(self._before[region]) - len(self._waiting[region]) for region in self._first_sizes}
         return any(taken[region] > size for region, size in self._first_sizes.items())
 
@@ -496,9 +496,10 @@ def _first_transfers(
 def undecided_pairs(
     budgets: Budgets, planned: Sequence[NodePair], first: Mapping[NodePair, ThroughputSample]
 ) -> list[NodePair]:
-    """Return the node pairs that need a larger transfer.
+    """Return the node pairs that need a larger transfer to show whether they reach their minimum throughput.
 
-    These are all pairs between two regions, if any pair between those regions was not well above its limit in `first`.
+    `first` has the samples of the small first transfer. If any pair between two regions was not well above its minimum
+    there, all pairs between those regions are returned.
     """
     fast = _well_above_limit(budgets, first)
     undecided = {pair.regions for pair in planned if pair not in fast}
@@ -508,9 +509,10 @@ def undecided_pairs(
 def below_raised_limit(
     samples: Iterable[ThroughputSample], goals: Mapping[NodePair, float], limits: Mapping[NodePair, float]
 ) -> list[NodePair]:
-    """Return the node pairs to measure again because their minimum throughput has since risen, slowest first.
+    """Return the node pairs, slowest first, that met their throughput goal but are below a limit that has since risen.
 
-    Such a pair met the rate in `goals` of its last transfer, but is below its rate in `limits`. Both are in bytes/s.
+    `goals` has the rate that each pair's last transfer aimed for, and `limits` the rate now required, both in bytes/s.
+    These pairs need to be measured again.
     """
     slow = (sample for sample in samples if goals.get(sample.pair, 0) <= sample.steady < limits[sample.pair])
     return [sample.pair for sample in sorted(slow, key=lambda sample: sample.rate)]

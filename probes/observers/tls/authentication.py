@@ -60,7 +60,7 @@ UNRELATED_SQLSTATES = ("53", "57P03", "58", "XX")
 
 @dataclass(frozen=True)
 class LoginCredentials:
-    """The name of the SQL user, forged credentials and the planned CAs. None of them grants access."""
+    """The inputs for logins that must be rejected: the SQL user's name, forged certificates and the planned CAs."""
 
     user: str
     forged_user: ClientCredential

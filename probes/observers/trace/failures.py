@@ -64,11 +64,17 @@ class _NodePaths:
         self._received = Counter((a[0], b, protocol, fails) for (a, b, protocol), fails in self.fails.items())
 
     def others_from(self, source: NodeKey, region: str, protocol: ProbeProtocol) -> OtherPaths:
-        """Count a node's working and failing paths to a region, minus the failing one that the caller diagnoses."""
+        """Count the working and failing paths from the node `source` to the nodes of `region`.
+
+        One failing path is subtracted: the one that the caller diagnoses.
+        """
         return OtherPaths(self._sent[source, region, protocol, False], self._sent[source, region, protocol, True] - 1)
 
     def others_to(self, target: NodeKey, region: str, protocol: ProbeProtocol) -> OtherPaths:
-        """Count a region's working and failing paths to a node, minus the failing one that the caller diagnoses."""
+        """Count the working and failing paths from the nodes of `region` to the node `target`.
+
+        One failing path is subtracted: the one that the caller diagnoses.
+        """
         working, failing = (self._received[region, target, protocol, fails] for fails in (False, True))
         return OtherPaths(working, failing - 1)
 

@@ -35,7 +35,7 @@ def traceable_flow(plan: Plan, probe: ObservedFlow) -> TracedFlow | None:
 
 
 def probe_of(plan: Plan, flow: TracedFlow) -> tuple[str, Target]:
-    """Return the agent's kind of probe for a flow, and its target."""
+    """Return the agent's probe kind for a flow ("connect", "dns-udp" or "datagram"), and (address, port, DNS name)."""
     kind = "connect" if flow.protocol is ProbeProtocol.TCP else "dns-udp" if flow.port == DNS_PORT else "datagram"
     return kind, (str(flow.target_address), flow.port, plan.region(flow.source.region).api_service_name)
 

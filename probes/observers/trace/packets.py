@@ -54,7 +54,7 @@ class Frame:
     headers: Headers
 
     def as_fact(self, *, reply: bool) -> TracedPacket:
-        """Return the frame as a packet of a trace. Requires `point`."""
+        """Convert the frame to a `TracedPacket`, marked as a request or a `reply`. Its `point` must not be None."""
         assert self.point is not None
         headers = self.headers
         return TracedPacket(

@@ -197,7 +197,7 @@ class _Tracer:
         return frames
 
     def _leaves_untranslated(self, frames: Sequence[Frame]) -> bool:
-        """Return whether a probe was captured on an uplink with its own source address and port."""
+        """Return whether a probe was captured on a node's uplink without SNAT: with the source pod's IP and port."""
         clients = {(str(self._source.pod.address), port) for port in self._source.ports}
         return any(frame.point and frame.point.uplink and frame.headers.source in clients for frame in frames)
 

@@ -238,7 +238,10 @@ class _TtlTracer:
         return spec | {"mark": (TRACE_PREFIX + secrets.token_bytes(3)).hex()} if self._target else spec
 
     def _controls(self, pod: ProbePod, address: str, receiver: ProbePod | None, ttl: int) -> list[BatchSpec]:
-        """Return control probes with this TTL in the two other protocols. ICMP comes last, as it is often filtered."""
+        """Return control probes to `address` with this TTL, in the two of TCP, UDP and ICMP that the flow does not use.
+
+        ICMP comes last, as it is often filtered.
+        """
         listens = receiver is not None and receiver.ready
         ports = (receiver.udp_port, receiver.tcp_port) if receiver and listens else (UNUSED_PORT, UNUSED_PORT)
         kind, port = ("datagram", ports[0]) if self._flow.protocol is ProbeProtocol.TCP else ("connect", ports[1])
@@ -246,7 +249,10 @@ class _TtlTracer:
         return [_spec(pod, kind, (address, port, ""), ttl)] * number + [_spec(pod, "icmp", (address, 0, ""), ttl)] * FEW
 
     def _half_open(self, *, delay: float) -> set[tuple[str, int]]:
-        """Return the clients, as (address, port), whose SYN has reached the target, if that is a probe pod."""
+        """Return (address, port) of each client with a half-open TCP connection at the target, which its SYN reached.
+
+        The set is empty unless the flow is TCP and its target is a probe pod.
+        """
         if (target := self._target) is None or self._flow.protocol is not ProbeProtocol.TCP:
             return set()
         operation = ops.half_open(port=target.tcp_port, delay=delay)
@@ -347,10 +353,10 @@ def _await_next_error(first_pass: _Results) -> None:
 
 
 def _remainder(sender: _Sender, first_pass: _Results) -> _Sender:
-    """Return the sender with only the probes not sent in the first pass, starting with a few to each silent hop.
+    """Return a copy of `sender` with only the probes that `first_pass` did not send.
 
-    Those go first, because the flow's probes can exhaust a hop's ICMP rate limit unnoticed: if their port was
-    translated on the way, the ICMP errors match no socket.
+    A few probes to each hop that did not answer come first, because the flow's probes can exhaust a hop's ICMP rate
+    limit unnoticed: if their port was translated on the way, the ICMP errors match no socket.
     """
     sent = [spec for _, spec in first_pass]
     left = [(role, spec) for role, spec in sender.probes if spec not in sent]

@@ -143,7 +143,7 @@ def observe_underlay(clusters: Clusters, probe_set: ProbeSet) -> Underlay:
 def _harmless_probes(
     clusters: Clusters, probe_set: ProbeSet, inventory: Inventory, specs: list[PortProbeSpec]
 ) -> tuple[list[PortProbeSpec], list[UnderlayPortProbe]]:
-    """Split port probes into those to send, and "withheld" results for those that could reset a BGP session."""
+    """Return (port probes that are safe to send, inconclusive results for those that could reset a BGP session)."""
     if not probe_set.on_hosts() or all(spec.role is not PortRole.BGP for spec in specs):
         return specs, []
     configuration = observe_configuration(clusters, probe_set)
@@ -256,7 +256,7 @@ def read_run(
 
 
 def _hop_result(batch: BatchResult, index: int) -> tuple[ProbeOutcome, str | None, str]:
-    """Return one target's outcome, ICMP error source and error detail."""
+    """Return (outcome, sender of the ICMP error or None, error detail) for the probe at `index` of a batch."""
     outcome, offender, detail = (column(batch, name)[index] for name in ("outcome", "offender", "detail"))
     return ProbeOutcome(outcome), offender, detail or ""
 
@@ -286,7 +286,10 @@ def read_settings(pod: ProbePod, contents: Sequence[str | None]) -> Iterable[Ker
 
 
 def with_persistence(setting: KernelSetting, files: dict[str, str] | None) -> KernelSetting:
-    """Add the boot-time value to a setting. `files` is None if the configuration could not be read."""
+    """Return a kernel setting with the value that it gets at boot added.
+
+    `files` has the node's boot-time values by setting name; it is None if the configuration could not be read.
+    """
     persistent = None if files is None else files.get(setting.name)
     return KernelSetting(setting.region, setting.node, setting.name, setting.value, persistent, files is not None)
 

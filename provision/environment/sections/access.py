@@ -102,7 +102,7 @@ class Probes(Section):
 
     @property
     def node_access_keys(self) -> list[str]:
-        """The keys whose values need the tier node-access."""
+        """The names of the `probes` settings in use that need the access tier "node-access", such as `capture`."""
         keys = ("host_network", "capture", "workload_access")
         return [key for key in keys if getattr(self, key) not in (None, False, "none")]
 

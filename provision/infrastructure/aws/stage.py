@@ -196,7 +196,7 @@ class AwsInfrastructure:
 
 
 def _configure(ec2: Ec2, run: ProvisioningRun, instance: Json) -> str:
-    """Disable the source/destination check and return the instance's Elastic IP address.
+    """Disable an instance's source/destination check, give it an Elastic IP address, and return that address.
 
     An auto-assigned address would change when a region is stopped, invalidating its kubeconfig.
     """
@@ -222,7 +222,10 @@ def _accept(requester: Ec2, accepter: Ec2, peering: str) -> bool:
 
 
 def _ensure_route(ec2: Ec2, ids: VpcIds, destination: IPv4Network, target_field: str, target: str) -> None:
-    """Create the route, or repoint it if its target has been replaced."""
+    """Create or replace the VPC's route to `destination`, so that it leads to the resource with the id `target`.
+
+    `target_field` is the EC2 request field for that kind of resource, such as "GatewayId".
+    """
     [table] = ec2.describe("route_tables", RouteTableIds=[ids.route_table])
     route: Json = next(
         (route for route in table["Routes"] if route.get("DestinationCidrBlock") == str(destination)), {}

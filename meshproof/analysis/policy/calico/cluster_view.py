@@ -178,7 +178,7 @@ class ClusterView:
     def applicable_policies(
         self, member: int, direction: Direction, stage: EnforcementStage
     ) -> list[tuple[TierPolicies, list[CalicoPolicy]]]:
-        """Return the policies that apply to an endpoint, grouped by tier, in evaluation order."""
+        """Return (tier, its policies) for the policies that apply to `resources[member]`, in evaluation order."""
         key = member, direction, stage
         if key not in self._policy_cache:
             policies = [policy for policy in self._policies_by_endpoint.get(member, ()) if direction in policy.types]

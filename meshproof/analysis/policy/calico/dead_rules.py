@@ -168,7 +168,10 @@ class DeadRuleFinder:
         return None
 
     def _undefined_ports(self, rule: CalicoRule, entity: EntityRule, members: int) -> str:
-        """Return an explanation if a rule's source or destination has only named ports, all undefined; else ""."""
+        """Return an explanation if a rule's source or destination has only named ports, all undefined; else "".
+
+        `entity` is that source or destination. `members` is the bitset of the endpoints that may define the ports.
+        """
         if entity.ports is None or entity.ports.numbers or not entity.ports.names:
             return ""
         for name in entity.ports.names:
@@ -300,7 +303,7 @@ class ShadowAnalysis:
 
 
 def _same_stage(policy: CalicoPolicy, other: CalicoPolicy) -> bool:
-    """Return whether `other` is evaluated wherever `policy` is."""
+    """Return whether `other` applies at every stage at which `policy` does: normal, forwarded, untracked, pre-DNAT."""
     stages = {(other.untracked, other.pre_dnat) for other in (policy, other)}
     return len(stages) == 1 and (other.apply_on_forward or not policy.apply_on_forward)
 

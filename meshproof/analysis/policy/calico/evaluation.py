@@ -79,7 +79,7 @@ class CalicoEngine:
         return self._evaluate_host(host, flow, direction) if host else NOT_ENFORCED
 
     def decide_tunnel(self, host: HostEndpoint, flow: Flow, direction: Direction) -> DirectionDecision:
-        """Evaluate the outer packet of Calico's own tunnel at a host endpoint.
+        """Return whether a host endpoint's policies allow the outer packet of Calico's own tunnel, and by which rule.
 
         Felix accepts it from and to known nodes before normal policy, but after untracked and pre-DNAT policy. It
         ignores untracked policy on an endpoint for all interfaces. Source: felix/rules/static.go.
@@ -89,7 +89,7 @@ class CalicoEngine:
         return self._evaluate_host_tiers(host, flow, direction, EnforcementStage.PRE_DNAT) or NOT_ENFORCED
 
     def _evaluate_pod(self, pod: Endpoint, flow: Flow, direction: Direction) -> DirectionDecision:
-        """Evaluate workload policy and, for traffic between nodes, the host endpoint's forward policy."""
+        """Return whether a pod's policies allow a flow. Between nodes, its host's forward policies apply too."""
         if direction is Direction.EGRESS and (flow.protocol, flow.port) == (_UDP, VXLAN_PORT):
             return _ENCAPSULATED
         view = self.view(pod.cluster)
@@ -118,13 +118,16 @@ class CalicoEngine:
         return DirectionDecision(False, "profile/none")
 
     def _evaluate_forwarded(self, host: HostEndpoint, flow: Flow, direction: Direction) -> DirectionDecision | None:
-        """Evaluate forwarded traffic; None if no `applyOnForward` policy decides it."""
+        """Return whether a host's policies allow a flow that the node forwards; None if no policy decides it.
+
+        Untracked and pre-DNAT policies come first, and then the others with `applyOnForward`.
+        """
         return self._evaluate_pre_routing(host, flow, direction) or self._evaluate_host_tiers(
             host, flow, direction, EnforcementStage.FORWARDED
         )
 
     def _evaluate_pre_routing(self, host: HostEndpoint, flow: Flow, direction: Direction) -> DirectionDecision | None:
-        """Evaluate untracked policy, then pre-DNAT policy (ingress only)."""
+        """Return whether a host's untracked or (for ingress) pre-DNAT policies allow a flow; None if none decides."""
         decision = self._evaluate_host_tiers(host, flow, direction, EnforcementStage.UNTRACKED)
         if decision is None and direction is Direction.INGRESS:
             decision = self._evaluate_host_tiers(host, flow, direction, EnforcementStage.PRE_DNAT)
@@ -140,7 +143,7 @@ class CalicoEngine:
     def _evaluate_tiers(
         self, view: ClusterView, member: int, flow: Flow, direction: Direction, stage: EnforcementStage
     ) -> DirectionDecision | None:
-        """Return the decision of the Calico tiers on a flow at the endpoint `view.resources[member]`, or None.
+        """Return whether Calico's tiers allow a flow at the endpoint `view.resources[member]`; None if none decides.
 
         If a Pass rule matches for a pod and no later tier decides, the profile of the pod's namespace allows the flow.
         """

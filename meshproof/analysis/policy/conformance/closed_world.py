@@ -36,10 +36,10 @@ _EXPECTED = "the policy objects to allow only what policy.allow declares"
 def undeclared_flow_findings(
     plan: Plan, policies: Policies, enforcement: Enforcement, direction: Direction | None
 ) -> tuple[list[Finding], list[Finding]]:
-    """Return (violations, gaps) for the database flows that the policies allow and `policy.allow` does not declare.
+    """Return (violations, inconclusive findings) for database flows that policy allows and `policy.allow` omits.
 
-    Such a flow is a violation even if its probe failed, since only the peer's policy may be blocking it. It is a
-    gap if an unread or unmodelled object could deny it, unless the probe succeeded.
+    Such a flow is a violation even if its probe failed, since only the peer's policy may be blocking it. It is
+    inconclusive if an unread or unmodelled object could deny it, unless the probe succeeded.
 
     `direction` selects flows with non-database peers; None selects both directions between database pods.
     """
@@ -75,9 +75,9 @@ def undeclared_flow_findings(
 def _unconfirmed_tiers(
     plan: Plan, policies: Policies, enforcement: Enforcement, direction: Direction | None
 ) -> Iterator[Finding]:
-    """Yield a gap for each undeclared flow that only the Admin or Baseline tier denies.
+    """Yield an inconclusive finding for each undeclared flow that only the Admin or Baseline tier denies.
 
-    Many CNIs ignore these tiers (policy.networking.k8s.io). A cluster in which a probe shows them enforced has no gap.
+    Many CNIs ignore these tiers (policy.networking.k8s.io). Clusters in which a probe shows them enforced are skipped.
     """
     objects = tuple(policy for policy in policies.objects if not policy.api_version.startswith(CLUSTER_POLICY_GROUP))
     if len(objects) == len(policies.objects):
@@ -92,7 +92,10 @@ def _unconfirmed_tiers(
 
 
 def _denying_clusters(plan: Plan, policies: Policies, without: Policies, enforcement: Enforcement) -> Iterator[str]:
-    """Yield the clusters that blocked a probe which all `policies` deny, but which their subset `without` allows."""
+    """Yield the regions in which a probe proves that the policies left out of `without` are enforced.
+
+    `without` is a subset of `policies`. The proof is a blocked probe that `policies` deny and `without` allows.
+    """
     complete, reduced = (PolicyPredictor(plan, variant, enforcement.participants) for variant in (policies, without))
     for flow in observed_flows(enforcement):
         if flow.direct and flow.result is FlowResult.BLOCKED and not flow.uncertainty:
@@ -113,7 +116,8 @@ def evaluate_undeclared_flows(
 ) -> tuple[PolicySnapshot, UndeclaredFlows]:
     """Return the policy snapshot and the database flows that it allows beyond `policy.allow`.
 
-    A region without database pods is evaluated with one planned pod.
+    A region without database pods is evaluated with one planned pod. `transient` has the addresses of temporary pods,
+    such as the run's test pods.
     """
     snapshot = snapshot_of(policies, plan)
     role = next((role for role in intent_of(plan).roles if role.name == DATABASE), None)

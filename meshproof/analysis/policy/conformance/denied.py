@@ -26,7 +26,7 @@ _IDENTITIES = "NET-POL-016"
 
 
 def not_overruled(denied: Iterable[DeniedConnection], probes: Iterable[ObservedFlow]) -> list[DeniedConnection]:
-    """Return the connections that policy is predicted to deny, except those that a probe made all the same.
+    """Return the connections in `denied`, which policy is predicted to deny, minus those for which a probe passed.
 
     A probe with a test pod does not count for a real pod.
     """
@@ -45,7 +45,10 @@ def not_overruled(denied: Iterable[DeniedConnection], probes: Iterable[ObservedF
 
 
 def not_reported(denied: Iterable[DeniedConnection], blocked: Iterable[ObservedFlow]) -> list[DeniedConnection]:
-    """Return the denied connections that no blocked probe of the same roles, regions and port already reports."""
+    """Return the connections in `denied`, minus those with a `blocked` probe of the same roles, regions and port.
+
+    The findings on those probes report them already.
+    """
     reported = {(role_of(probe.source), role_of(probe.target), _probed_case(probe)) for probe in blocked}
     return [
         connection

@@ -55,7 +55,7 @@ _SPOOFING = "the node does not validate source addresses, so any pod with NET_RA
 
 @cached_on_facts
 def observed_flows(enforcement: Enforcement) -> Sequence[ObservedFlow]:
-    """Return all probed flows except port sweeps, with their TCP resets interpreted."""
+    """Return all probed flows except port scans. A TCP reset that a packet filter sent counts as a blocked flow."""
     return resolve_trials(enforcement.participants, tuple(map(resets_of(enforcement).interpret, enforcement.trials)))
 
 
@@ -86,10 +86,12 @@ def check_allowed(
     what: str,
     denied: Iterable[DeniedConnection] = (),
 ) -> Verdict:
-    """Verify that all `flows` passed. A connection in `denied` is a violation too, unless a probe made it anyway.
+    """Verify that all probed `flows` passed, and that policy denies no required connection.
 
-    A failure is a gap if the policies do not deny the flow and no other probe passed between the same nodes, or if
-    a default deny stops it at one of the run's own pods.
+    `denied` has the required connections that policy is predicted to deny. Each is a violation unless its probe passed.
+
+    A failed probe is only inconclusive if the policies do not deny the flow and no other probe passed between the same
+    nodes, or if a default deny stops it at one of the run's own pods.
 
     `key` maps a flow to the case that it covers. `required` maps each case that needs a probe to its description.
     `expected` and `what` are passed to `conclude`.
@@ -154,7 +156,7 @@ def check_denied(
     violations: Iterable[Finding] = (),
     remarks: Iterable[str] = (),
 ) -> Verdict:
-    """Verify that all `flows` were denied while their positive controls passed.
+    """Verify that all probed `flows` were blocked, while an allowed probe for comparison (positive control) passed.
 
     A flow that policy denies at the other end, a test pod, does not show whether the database's policy would deny it.
 
@@ -210,7 +212,7 @@ def _needs_real_pods(plan: Plan, enforcement: Enforcement) -> bool:
 def split_representative(
     flows: Iterable[ObservedFlow], predictor: PolicyPredictor
 ) -> tuple[list[ObservedFlow], list[Finding]]:
-    """Return the flows whose results apply to the real database pods, and gaps for the others."""
+    """Return (the flows whose results apply to the real database pods, inconclusive findings for the other flows)."""
     representative: list[ObservedFlow] = []
     unrepresentative: list[ObservedFlow] = []
     for flow in flows:
@@ -264,21 +266,25 @@ def not_denied_finding(group: list[ObservedFlow], predictor: PolicyPredictor) ->
 
 
 def inconclusive_finding(group: list[ObservedFlow]) -> Finding:
-    """Return the gap for inconclusive probes between one pair of peers."""
+    """Return the finding that the probes in `group`, all between one pair of peers, were inconclusive, and why."""
     return Finding(
         flow_subject(group[0]), f"a conclusive probe of {format_flows(group)}", group[0].uncertainty or "no result"
     )
 
 
 def unprobed_findings(required: Mapping[Hashable, str], probed: set[Hashable]) -> list[Finding]:
-    """Return a gap for each required case that was not probed."""
+    """Return a "not probed" finding for each key of `required` that is not in `probed`. Its value is the subject."""
     return [Finding(name, "to be probed", "not probed") for key, name in required.items() if key not in probed]
 
 
 def _coverage_gaps(
     plan: Plan, enforcement: Enforcement, flows: Sequence[ObservedFlow], key: CaseKey, required: Mapping[Hashable, str]
 ) -> list[Finding]:
-    """Return gaps for the required cases without a probe. With dual stack, those between pods need one per family."""
+    """Return "not probed" findings for the cases in `required` that no probe in `flows` covers.
+
+    `key` maps a flow to its case. With dual stack, a case between pods needs a probe over both IPv4 and IPv6. If only
+    real database pods could have sent the probes, a single finding says so instead.
+    """
     gaps = unprobed_findings(required, {key(flow) for flow in flows if flow.target.family == 4})
     if plan.dual_stack:
         to_pods = {key(flow) for flow in flows if flow.target.kind in (PeerKind.ROLE, PeerKind.NO_ROLE)}
@@ -293,12 +299,12 @@ def _coverage_gaps(
 
 
 def unused_test_pods(enforcement: Enforcement) -> list[Gap]:
-    """Return a gap for each region whose database test pods were not used, because policy treats them differently."""
+    """Return a `Gap` for each region whose database test pods went unused, as policy treats them unlike real pods."""
     return enforcement.gaps_naming(TEST_PODS_UNUSED)
 
 
 def _with_pods_used(measured: str, flows: Sequence[ObservedFlow]) -> str:
-    """Prefix a measurement with how many real database pods and test pods were its sources and targets."""
+    """Prefix the text `measured` with the numbers of real and test database pods that sent and received `flows`."""
     nouns = {PeerKind.MEMBER: "real database pod", PeerKind.ROLE: "database test pod"}
     phrases = []
     for word, ends in (("from", {flow.source for flow in flows}), ("to", {flow.target for flow in flows})):
@@ -309,7 +315,10 @@ def _with_pods_used(measured: str, flows: Sequence[ObservedFlow]) -> str:
 
 
 def probe_gaps(enforcement: Enforcement, *parts: str) -> list[Finding]:
-    """Return as findings the gaps in `parts` of the enforcement facts, by default those in test pods and probes."""
+    """Return an inconclusive finding for each thing that the policy probes could not observe.
+
+    `parts` selects fields of `enforcement`; by default the test pods ("participants") and the probes ("trials").
+    """
     return gap_findings(enforcement.gaps, *(parts or ("participants", "trials")))
 
 

@@ -107,7 +107,7 @@ def format_protocol_port(protocol: str, port: int) -> str:
 
 
 def resolve_trials(participants: tuple[Participant, ...], trials: tuple[FlowTrial, ...]) -> list[ObservedFlow]:
-    """Return each policy probe with its source and target, which the trials give as indexes."""
+    """Return an `ObservedFlow` for each probe in `trials`, with its source and target looked up in `participants`."""
     return [ObservedFlow(participants[trial.source], participants[trial.target], trial) for trial in trials]
 
 
@@ -194,7 +194,10 @@ def is_intended(intent: PolicyPlan, flow: ObservedFlow) -> bool | None:
 
 
 def _may_cover(external: ExternalFlow, flow: ObservedFlow) -> bool:
-    """Return whether a flow may be a declared external one. A DNS name can resolve to any host outside."""
+    """Return whether a probed flow may match `external`, a declared flow between the database and outside hosts.
+
+    A DNS name in the declaration matches any outside host.
+    """
     peer, pod = (flow.source, flow.target) if external.ingress else (flow.target, flow.source)
     if external.regions and pod.region not in external.regions:
         return False

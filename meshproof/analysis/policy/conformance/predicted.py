@@ -165,10 +165,10 @@ class PolicyPredictor:
             yield replace(end, address=node, cluster=participant.region, labels=labels), target_port
 
     def decide(self, flow: ObservedFlow) -> PolicyDecision | None:
-        """Return the predicted decision, or None if there is no reliable prediction.
+        """Return whether the policies allow a flow's egress and ingress; None if there is no reliable prediction.
 
-        That is the case if either cluster was not read, the source is spoofed, or the decision depends on an unresolved
-        name or on where the API server runs.
+        There is none if either cluster was not read, the source is spoofed, or the answer depends on an unresolved name
+        or on where the API server runs.
         """
         return (self._as_read if self._unlisted(flow) else self)._predict(flow)
 
@@ -178,11 +178,14 @@ class PolicyPredictor:
 
     @cached_property
     def _may_list_probes(self) -> bool:
-        """Whether a network set or a policy may enumerate the test pods."""
+        """Whether a network set or a policy may list the IP addresses of the test pods."""
         return bool(self._observed.network_sets) or self._snapshot.policies != self._observed.policies
 
     def _unlisted(self, flow: ObservedFlow) -> bool:
-        """Return whether a probe's result is explained only if the policies' lists of pod IPs omit the test pods."""
+        """Return whether a probe's result suggests that the policies' lists of pod IPs lack the test pods.
+
+        That is so if the result matches the prediction without their addresses, but not the prediction with them.
+        """
         if not self._may_list_probes:
             return False
         with_probes, as_read = self._predict(flow), self._as_read._predict(flow)
@@ -245,7 +248,7 @@ class PolicyPredictor:
         return decisions[0] if agreed else None
 
     def describe(self, flow: ObservedFlow) -> str:
-        """Describe the predicted decision for a flow; "" if there is none."""
+        """Return a text such as "policy denies it (REASON)" for a flow; "" if there is no prediction."""
         decision = self.decide(flow)
         if decision is None:
             return ""
@@ -253,7 +256,7 @@ class PolicyPredictor:
         return f"policy {'allows' if decision.allowed else 'denies'} it ({reasons})"
 
     def explain(self, flow: ObservedFlow) -> str:
-        """Describe a flow's predicted decision and any conflict with its probe; "" without a prediction."""
+        """Return the text of `describe`, plus ", yet it passed" or ", yet it was blocked" if the probe disagrees."""
         decision, passed = self.decide(flow), flow.result is FlowResult.PASSED
         if decision is None or decision.allowed == passed:
             return self.describe(flow)
@@ -310,7 +313,10 @@ class PolicyPredictor:
         return deciders.allowing_rule(self._snapshot, region, end.decider)
 
     def allows_all_ports(self, source: int, target: int, direction: Direction) -> bool:
-        """Return whether the policies of one direction are certain to allow every TCP port between two participants."""
+        """Return whether the policies of one direction are certain to allow every TCP port from `source` to `target`.
+
+        Both are indexes into the predictor's participants.
+        """
         ends = self._participants[source], self._participants[target]
         for _, port in self.port_classes:
             decision = self._predict(ObservedFlow(*ends, FlowTrial(source, target, "TCP", port, ProbeOutcome.DROPPED)))
@@ -319,7 +325,7 @@ class PolicyPredictor:
         return True
 
     def denial_at_probe(self, flow: ObservedFlow) -> DirectionDecision | None:
-        """Return the policy decision if a blocked flow is denied at a non-database test pod itself; otherwise None."""
+        """Return the denial if the policies on a non-database test pod at either end blocked a flow; else None."""
         decision = self.decide(flow) if flow.result is FlowResult.BLOCKED else None
         if decision is None:
             return None
@@ -433,7 +439,10 @@ class PolicyPredictor:
         )
 
     def _admitting_namespace(self, flow: ObservedFlow) -> str:
-        """Return a namespace from which policy would allow a declared flow that it denies to the test pod; or ""."""
+        """Return a namespace in which the source test pod would be allowed a declared flow that it is now denied.
+
+        Return "" if there is none, or if the pod's role is the database or is limited to certain namespaces.
+        """
         source, intent = flow.source, intent_of(self.plan)
         if source.kind is not PeerKind.ROLE or source.role == DATABASE or intent.role(source.role).namespaces:
             return ""
@@ -507,7 +516,7 @@ def _explain_directions(flow: ObservedFlow, decision: PolicyDecision) -> Iterato
 
 
 def explain_decider(end: DirectionDecision, region: str) -> str:
-    """Name the rule or the default that decided one end of a flow."""
+    """Return a clause that names the rule or default by which `region` allows or denies a flow's egress or ingress."""
     if end.isolated_by and not end.allowed:
         scope = region
         if end.deciding_tier not in ("", "default"):

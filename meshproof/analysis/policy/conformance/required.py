@@ -95,7 +95,10 @@ class RequiredConnections:
         self._finder = DenialFinder(plan, policies, self.snapshot)
 
     def denied_from_database(self) -> Iterator[DeniedConnection]:
-        """Yield the denied connections of database pods: to peers (declared ports and RPC) and to dependencies."""
+        """Yield the connections that database pods need to open and that policy denies.
+
+        They go to other database pods (declared ports and RPC), to other roles and to external hosts.
+        """
         for a, b in product(self._regions, repeat=2):
             ports = {database_of(self.plan).rpc_port, *self._intent.ports((DATABASE, a), (DATABASE, b))}
             yield from self._denied(self.database(a), self.database(b), ports)
@@ -105,7 +108,7 @@ class RequiredConnections:
         yield from self._denied_external(Direction.EGRESS)
 
     def denied_to_database(self) -> Iterator[DeniedConnection]:
-        """Yield the denied connections that other roles and external hosts need to the database pods."""
+        """Yield the connections to database pods that other roles and external hosts need and that policy denies."""
         for role, a, b in product(self._other_roles(), self._regions, self._regions):
             sources = self._workloads(role, a)
             if role.name == CLIENT and not sources and not self.lists_each_pod(a, b):
@@ -219,7 +222,10 @@ class RequiredConnections:
                     yield from self._denied_for_all_hosts(flow, pod, port)
 
     def _denied_for_all_hosts(self, flow: ExternalFlow, pod: Peers, port: int) -> Iterator[DeniedConnection]:
-        """Yield an external flow's connection if it is denied for all its hosts. A DNS name can have any address."""
+        """Yield the connection between `pod` and the hosts of an external flow if policy denies it for every host.
+
+        A DNS name in the flow stands for any external address.
+        """
         address = flow.cidrs[0][0] if flow.cidrs else _ANY_HOST
         hosts = Peers(format_list([*flow.cidrs, *flow.dns_names]), PeerKind.OUTSIDE, (_host(address),))
         source, target = (hosts, pod) if flow.ingress else (pod, hosts)
@@ -267,7 +273,7 @@ class RequiredConnections:
         return not any(address in cidr for cidr in (*self.plan.pod_cidrs, *self.plan.node_cidrs, *services))
 
     def _backends(self, service: PolicyService, protocol: Protocol, port: int) -> dict[int, list[Endpoint]]:
-        """Return the pods behind one port of a Service, by their own port. Policy applies after DNAT."""
+        """Return {target port: pods} for the backends of one port of a Service. Policy applies after DNAT."""
         ports = tuple(entry for entry in service.ports if entry[:2] == (protocol.value, port))
         scope = service.region, service.namespace
         candidates = (pod for pod in self._policies.endpoints if (pod.region, pod.namespace) == scope)

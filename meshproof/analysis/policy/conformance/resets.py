@@ -66,7 +66,10 @@ class Resets:
         return replace(trial, received=False) if serving_regions and is_only_pod else _undecided(trial)
 
     def _is_declared(self, trial: FlowTrial) -> bool:
-        """Return whether a probe's flow must be allowed: its source has a role, and it has no positive control."""
+        """Return whether a probe tests a flow that must be allowed, rather than one that must be denied.
+
+        Its source then has a policy role, and no second, allowed probe (positive control) accompanies it.
+        """
         return trial.control is None and bool(self._participants[trial.source].role)
 
     def _is_refused_by_real_pod(self, trial: FlowTrial) -> bool:

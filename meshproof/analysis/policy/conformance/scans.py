@@ -81,9 +81,9 @@ def scans_from(enforcement: Enforcement, *, database: bool) -> list[Scan]:
 
 
 def scan_findings(scans: Iterable[Scan], predictor: PolicyPredictor) -> tuple[list[Finding], list[Finding]]:
-    """Return (violations, gaps) for the undeclared ports that scans found open. Inconclusive scans are gaps.
+    """Return (violations, inconclusive findings) for the undeclared ports that scans found open.
 
-    An open port is also only a gap if the result does not apply to the real pods.
+    An incomplete scan is inconclusive. So is an open port if the result does not apply to the real pods.
     """
     violations: list[Finding] = []
     gaps: list[Finding] = []

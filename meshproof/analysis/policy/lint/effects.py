@@ -87,7 +87,7 @@ class _PolicySummary:
     final_deny: frozenset[Direction] = frozenset()
 
     def may_overlap(self, other: _PolicySummary) -> bool:
-        """Return whether two policies may select the same pod. Selectors of different engines may always overlap."""
+        """Return whether two policies may select the same pod. Selectors of different engines count as overlapping."""
         if self is other or self.policy.cluster != other.policy.cluster:
             return self is other
         if isinstance(self.subject, CalicoSelector) and isinstance(other.subject, CalicoSelector):
@@ -97,10 +97,7 @@ class _PolicySummary:
         return True
 
     def closes_egress(self, other: _PolicySummary) -> bool:
-        """Return whether this policy denies all egress that is not allowed, for pods that `other` may also select.
-
-        Both policies must be in the same tier.
-        """
+        """Return whether this policy denies egress by default for pods that `other` may select, in the same tier."""
         closed = Direction.EGRESS in self.isolates | self.final_deny
         return closed and self.tier_order == other.tier_order and self.may_overlap(other)
 

@@ -98,7 +98,10 @@ def check_tiered_policy(spec: Mapping[str, Any], kind: str, name: str) -> Iterat
 
 
 def check_enforcement(snapshot: PolicySnapshot) -> Iterator[tuple[Policy, FieldIssue]]:
-    """Report priority ties, and the kinds and fields that the manifests' policy engine does not implement."""
+    """Yield (policy, issue) for Admin and Baseline policies that may not be enforced as written.
+
+    The issues are equal priorities, and kinds or fields that the manifests' policy engine does not implement.
+    """
     policies = [policy for policy in snapshot.policies if policy.kind in TIERED_KINDS]
     for policy in policies:
         if snapshot.engine is Engine.CILIUM and policy.kind is not PolicyKind.CLUSTER_NETWORK_POLICY:

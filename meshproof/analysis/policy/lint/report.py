@@ -142,7 +142,7 @@ def _format_group(findings: list[LintFinding], palette: Palette) -> Iterator[str
 
 
 def _sentences(finding: LintFinding, rules: str) -> list[str]:
-    """Return the headline followed by the detail sentences."""
+    """Return a finding's headline and detail sentences. `rules` names the rules in a "can never match" headline."""
     if finding.check in _DEAD and finding.rule:
         headline, details = f"{rules} can never match", [finding.message, finding.detail, finding.remedy]
     else:

@@ -221,7 +221,10 @@ def _with_inventory(snapshot: PolicySnapshot, inventory: PodInventory) -> Policy
 
 
 def _assign_clusters(manifests: list[PolicyManifest]) -> Iterator[tuple[ApiObject, PolicyManifest]]:
-    """Assign objects to synthetic clusters so that names are unique in each."""
+    """Yield (object, its manifest), with each object put in a made-up cluster in which its name is unique.
+
+    The object's `source` is set to the manifest's index in `manifests`.
+    """
     seen: Counter[tuple[object, ...]] = Counter()
     for number, manifest in enumerate(manifests):
         api_object = manifest.object

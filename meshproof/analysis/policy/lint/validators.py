@@ -20,7 +20,10 @@ def check_enum(path: FieldPath, value: Any, choices: Iterable[str]) -> Iterator[
 
 
 def check_policy_types(spec: Mapping[str, Any], field: str) -> Iterator[FieldIssue]:
-    """Check `types` or `policyTypes`, and that it lists every direction that has rules."""
+    """Yield an issue for each invalid entry of `types` or `policyTypes` (`field`), and each direction that it omits.
+
+    An omitted direction is reported only if the spec has rules for it, and the list is not empty.
+    """
     types = spec.get(field) or ()
     for index, name in enumerate(types):
         yield from check_enum(("spec", field, index), name, ("Ingress", "Egress"))

@@ -73,7 +73,7 @@ class LabelIndex:
         return self.universe
 
     def values(self, key: str) -> Mapping[str, int]:
-        """Return the bitset of objects for each value of a label."""
+        """Map each value of the label `key` to the bitset of the objects that have this value."""
         return self._by_value.get(key, {})
 
     def _any(self, key: str, operands: Iterable[str]) -> int:
@@ -118,7 +118,7 @@ class OverlapIndex:
             self._by_key[key] = self._by_key.get(key, 0) | positions
 
     def candidates(self, required: RequiredLabels) -> int:
-        """Return the bitset of selectors that may overlap one with these required labels."""
+        """Return the bitset of the selectors that may match an object whose labels have the `required` values."""
         result = self._universe
         for key, values in required.items():
             compatible = reduce(or_, (self._by_label.get((key, value), 0) for value in values), 0)
@@ -127,7 +127,7 @@ class OverlapIndex:
 
 
 def required_labels(selector: Selector | label_selector.Selector) -> RequiredLabels:
-    """Return the label values that a Calico or Kubernetes selector requires."""
+    """Map each label that a Calico or Kubernetes selector restricts to a list of values to the values it accepts."""
     if isinstance(selector, tuple):
         constraints = [(term.key, term.values) for term in selector if term.operator is label_selector.LabelOperator.IN]
     else:

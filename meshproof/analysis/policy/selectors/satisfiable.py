@@ -301,6 +301,6 @@ def _shortest_accepted(automata: Sequence[_Automaton]) -> str | None:
 
 @lru_cache(maxsize=4096)
 def _overlap(text: str, matched: int, char: str) -> int:
-    """Return how long a prefix of `text` is matched after `char` follows `matched` matching characters (KMP step)."""
+    """Return the length of the longest prefix of `text` with which `text[:matched] + char` ends (a KMP step)."""
     consumed = text[:matched] + char
     return next(length for length in range(min(len(consumed), len(text)), -1, -1) if consumed.endswith(text[:length]))

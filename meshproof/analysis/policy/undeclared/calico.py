@@ -100,8 +100,9 @@ class _Translator:
         )
 
     def _selected_pod(self, side: EntityRule, port: str) -> Iterator[Selector]:
-        """Yield the conditions that a rule's source or destination puts on the pod to which the policy applies.
+        """Yield the conditions that a rule's source or destination (`side`) puts on the pod that the policy selects.
 
+        `port` is the flow attribute to test: the source or the destination port.
         If the pod has no IPv6 address yet, it is assumed that it could get any IPv6 address.
         """
         members, select = self.view.resources_at(self.pod.address), self.view.index.select
@@ -172,7 +173,11 @@ class _Translator:
         )
 
     def _backends(self, name: tuple[str, str], port: str, action: CalicoAction) -> Selector:
-        """Return a condition for the flows with a Service's current backends, or with pods that it would select."""
+        """Return a condition for the flows whose peer is a backend of the Service `name`, or a future pod it selects.
+
+        `port` is the flow attribute with the peer's port. The rule's `action` matters only if the Service's backends or
+        ports are unknown; see `flows.unresolved`.
+        """
         service = self.view.service(name)
         if service is None or not (service.selector or service.backends):
             return flows.unresolved(action)

@@ -150,10 +150,10 @@ def namespace_label(key: str) -> str:
 
 
 def unresolved(action: CalicoAction) -> Selector:
-    """Return the condition for a rule whose peer, such as an unknown Service, cannot be resolved to addresses.
+    """Return the flows matched by a rule whose peer, such as an unknown Service, cannot be resolved to addresses.
 
-    If the permissive assumption `UNRESOLVED` holds, a Deny rule matches no flow and any other rule matches all.
-    Otherwise it is the reverse.
+    The result depends on the free variable `UNRESOLVED`. If that is true (the most permissive case), a Deny rule
+    matches no flow and any other rule matches all. If it is false, it is the reverse.
     """
     return Not(UNRESOLVED) if action is CalicoAction.DENY else UNRESOLVED
 

@@ -141,7 +141,10 @@ class _Search:
         self.unknown: list[UndeclaredFlowsGap] = []
 
     def examine(self, pod: Endpoint, direction: Direction, rule: str, flows: Selector) -> None:
-        """Record an example of the undeclared flows that a rule allows, if there are any."""
+        """Record in `excess` examples of `flows`, the undeclared flows that a rule allows for a pod, if there are any.
+
+        If it cannot be decided whether there are any, the reason is added to `unknown`.
+        """
         key = pod.cluster, direction, rule
         if (*key, flows) in self._examined:  # replicas mostly share their rules
             return
@@ -168,7 +171,10 @@ class _Search:
             )
 
     def _witnesses(self, pod: Endpoint, flows: Selector) -> Iterator[tuple[bool, Selector, Witness]]:
-        """Yield at most two example flows of the set: one with a database peer, and one with another peer."""
+        """Yield (whether the peer is a database pod, the part of `flows` with such peers, an example flow of the part).
+
+        There are at most two results: one for other peers, and one for database peers.
+        """
         if not solve(flows, PACKETS):
             return
         outside, inside = all_of(none_of(self._role), flows), all_of(self._role, flows)
@@ -296,7 +302,10 @@ def choose_probe_flow(
 def labels_to_probe(
     plan: Plan, snapshot: PolicySnapshot, excess: ExcessFlows, namespace: str
 ) -> tuple[str, dict[str, str]] | None:
-    """Return the region and labels with which a new pod (default service account) can probe the flows; or None."""
+    """Return (region, pod labels) for a new pod in `namespace` to be a peer of the flows `excess`, and so test them.
+
+    The pod has the default service account. The result is None if no such pod is found, or it needs no label.
+    """
     keys = selector_keys(excess.flows)
     fixed = {flows.NAMESPACE: namespace, flows.ACCOUNT: "default"}
     absent = [*flows.PORT_NAME.values(), *(key for key in keys if key.startswith(flows.ACCOUNT_LABEL))]

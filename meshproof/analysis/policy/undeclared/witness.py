@@ -204,7 +204,9 @@ class Witness:
 
 
 def find_witness(flow_set: Selector, peers: Iterable[Selector], ports: Sequence[int] = ()) -> Witness | None:
-    """Return an example flow of `flow_set` with the first of `peers` that has one, preferably TCP on `ports`; or None.
+    """Return one example flow from `flow_set`, or None if it has no flow with any of `peers`.
+
+    The example's peer satisfies the first possible condition in `peers`. TCP and the `ports` are preferred.
 
     Raises:
         UndecidedError: the solver's limits were exceeded.

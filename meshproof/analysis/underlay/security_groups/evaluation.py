@@ -115,7 +115,10 @@ class AttachedGroups:
 
 @dataclass(frozen=True)
 class RequiredIngress:
-    """Flows that a region's nodes must receive. `purpose` is a label such as "BGP". See `Finding.effects`."""
+    """Flows that the security groups of a region's nodes must admit. `purpose` is a label such as "BGP".
+
+    `effects` has the ids of the only requirements that blocking the flows can break; see `Finding.effects`.
+    """
 
     region: str
     purpose: str
@@ -180,7 +183,10 @@ def expected_instances(region: RegionPlan, inventory: Inventory) -> int:
 def group_attachments(
     plan: Plan, inventory: Inventory, networks: CloudNetworks
 ) -> tuple[list[AttachedGroups], list[Finding]]:
-    """Group the instances of planned regions by their security groups. Also return gaps for missing facts."""
+    """Return (the instances grouped by their set of security groups, findings for unobserved instances or groups).
+
+    Only the instances of planned regions are included.
+    """
     known = {(group.region, group.name): group for group in networks.security_groups}
     by_groups: dict[tuple[str, tuple[str, ...]], list[Instance]] = {}
     gaps = gap_findings(networks.gaps, "security_groups", "instances")
@@ -234,7 +240,10 @@ def encryption_ingress(plan: Plan) -> list[RequiredIngress]:
 
 
 def pod_ingress(plan: Plan) -> list[RequiredIngress]:
-    """Return what each region must admit from pod CIDRs: TCP and UDP, or only SQL and RPC without `probe_traffic`."""
+    """Return the traffic that each region must admit from pod CIDRs: all TCP and UDP.
+
+    If `underlay.probe_traffic` is off, it is only the database's SQL and RPC ports.
+    """
     pods = plan.pod_cidrs
     needed = union(flows(pods, protocol, (1, 65535)) for protocol in (TCP, UDP))
     if not plan.underlay.admits_probes:
@@ -360,9 +369,10 @@ def forbidden_flows(plan: Plan, port_plan: PortPlan) -> list[tuple[str, FlowSet]
 
 
 def may_allow_unauthorized(plan: Plan, rule: SecurityRule) -> bool:
-    """Return whether a rule's unplanned sources count as unauthorized, rather than as possible administrators.
+    """Return whether a rule's sources outside the plan are to be treated as unauthorized.
 
-    If the plan lists no administrators, a narrow source may belong to one, so only a wide source qualifies.
+    They always are if the plan lists the administrators' addresses. Otherwise a narrow source may be an administrator,
+    so the rule must have a source wider than `MIN_ADMIN_PREFIXLEN`.
     """
     return bool(plan.underlay.administrators) or any(source.prefixlen < MIN_ADMIN_PREFIXLEN for source in rule.sources)
 
