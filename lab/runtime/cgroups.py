@@ -46,7 +46,7 @@ flock --exclusive --nonblock 1 || exit
 tac "$settings" | while read -r value file; do echo "$value" >"$file"; done
 : >"$settings"
 """
-"""Its standard input ends with the lab, and its standard output is the locked `ORIGINAL_SETTINGS`."""
+"""A shell script whose standard input ends with the lab and whose standard output is the locked `ORIGINAL_SETTINGS`."""
 
 
 def parents(membership: str, root: Path = ROOT) -> list[Path]:

@@ -97,7 +97,7 @@ SURVIVAL_AREA = "DB-SURV"
 """The area whose checks need outages."""
 
 POLICY_AREA = "NET-POL"
-"""Its checks create and delete labelled pods, and cost as much as all other areas together."""
+"""The area whose checks create and delete labelled pods, and cost as much as all other areas together."""
 
 POLICY_SAMPLE_INTERVAL = 5
 """One in this many faults of other areas also runs the policy checks."""

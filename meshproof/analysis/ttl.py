@@ -124,7 +124,7 @@ def _answering_hops(probes: Sequence[TtlProbe]) -> set[int]:
 
 
 def _are_treated_alike(plain: Sequence[TtlProbe], by_option: Sequence[TtlProbe]) -> bool:
-    """Return whether probes with the IP timestamp option are lost like plain probes, neither less nor more.
+    """Return whether probes with the IP timestamp option are lost like plain ones, while controls still pass.
 
     They may not be: the option shifts the ports in the packet, so a filter that reads them at a fixed offset misses.
     """

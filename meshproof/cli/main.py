@@ -21,7 +21,7 @@ from meshproof.provision.errors import ProvisionError
 lazy from meshproof.storage.run_log import log_to_stream
 
 EXIT_BUG = 3
-"""The same as pytest's internal error."""
+"""The exit code after a bug in meshproof: the same as for pytest's internal error."""
 
 COMMANDS = {
     "Verify": {

@@ -65,7 +65,7 @@ class Measured:
         senders = [matrix.endpoints[index] for index in set(probes.source)]
         pod_paths = [path for path in mtu.paths if not path.source.on_host]
         sizes = [path.largest or 0 for path in pod_paths]
-        ingress_scans = [sweep for sweep in enforcement.sweeps if sweep.control is not None]
+        ingress_scans = [port_scan for port_scan in enforcement.sweeps if port_scan.control is not None]
         return cls(
             nodes=len(inventory.nodes) + len(inventory.excluded_nodes),
             probed_nodes=len({(sender.region, sender.node) for sender in senders}),

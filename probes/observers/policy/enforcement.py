@@ -29,7 +29,7 @@ from meshproof.probes.observers.policy.ingress_scan import no_role_sources, prob
 from meshproof.probes.observers.policy.matrix import FlowMatrix, nodes_with_sctp
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.observers.policy.pods import PolicyPod, deployed_test_pods, listen_in_new_pod
-from meshproof.probes.observers.policy.port_scan import ScanResults, sweep_ports
+from meshproof.probes.observers.policy.port_scan import ScanResults, scan_between_members
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.observers.policy.propagation import new_pod_flows, probe_relabelling
 from meshproof.probes.observers.policy.scan_budget import ScanBudget, read_scan_budget
@@ -131,7 +131,7 @@ def _probe_ipv4(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> E
         ThreadPoolExecutor(max_workers=3, thread_name_prefix="policy") as pool,
     ):
         matrix = replace(matrix, endpoints=endpoints)
-        sweep_job = pool.submit(sweep_ports, clusters, matrix, budget)
+        scan_job = pool.submit(scan_between_members, clusters, matrix, budget)
         bypass_jobs = [pool.submit(probe, clusters, matrix) for probe in (probe_node_ports, probe_spoofing)]
         direct = _measure_flows(clusters, endpoints, [*matrix.flows(), *new_pod_flows(matrix)])
         batches = [direct, *(job.result() for job in bypass_jobs)]
@@ -140,7 +140,7 @@ def _probe_ipv4(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> E
             trials=tuple(trial for batch in batches for trial in batch.trials),
             gaps=(*unopened, *(gap for batch in batches for gap in batch.gaps)),
         )
-        return _with_scans(facts, sweep_job.result())
+        return _with_scans(facts, scan_job.result())
 
 
 def _measure_flows(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec]) -> TrialBatch:
@@ -165,7 +165,7 @@ def _measure_flows(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows:
 
 
 def _with_scans(facts: Enforcement, scans: ScanResults) -> Enforcement:
-    return replace(facts, sweeps=(*facts.sweeps, *scans.sweeps), gaps=(*facts.gaps, *scans.gaps))
+    return replace(facts, sweeps=(*facts.sweeps, *scans.port_scans), gaps=(*facts.gaps, *scans.gaps))
 
 
 def _untested(clusters: Clusters, facts: Enforcement) -> Iterator[Gap]:
@@ -227,26 +227,31 @@ def probe_ipv6(clusters: Clusters, ipv4: FlowMatrix, policies: Policies, budget:
     with listening_in_database_pods(clusters, ready) as (endpoints, unopened):
         matrix = replace(ipv4, endpoints=endpoints)
         direct = _measure_flows(clusters, endpoints, matrix.flows())
-        scans = sweep_ports(clusters, matrix, budget)
+        scans = scan_between_members(clusters, matrix, budget)
         predictor = PolicyPredictor(clusters.fleet.plan, policies, matrix.participants())
         sources = no_role_sources(matrix) | probe_pod_sources(clusters, matrix, predictor)
         ingress = scan_ingress(clusters, matrix, budget, sources)
     gaps += (
         replace(gap, subject=f"IPv6 {gap.subject}") for gap in (*unopened, *direct.gaps, *scans.gaps, *ingress.gaps)
     )
-    return Enforcement(direct.participants(endpoints), direct.trials, (*scans.sweeps, *ingress.sweeps), tuple(gaps))
+    return Enforcement(
+        direct.participants(endpoints), direct.trials, (*scans.port_scans, *ingress.port_scans), tuple(gaps)
+    )
 
 
 def merge_families(ipv4: Enforcement, ipv6: Enforcement) -> Enforcement:
     """Append the IPv6 participants and their results to those of IPv4."""
     offset = len(ipv4.participants)
     trials = (replace(trial, source=trial.source + offset, target=trial.target + offset) for trial in ipv6.trials)
-    sweeps = (replace(sweep, source=sweep.source + offset, target=sweep.target + offset) for sweep in ipv6.sweeps)
+    port_scans = (
+        replace(port_scan, source=port_scan.source + offset, target=port_scan.target + offset)
+        for port_scan in ipv6.sweeps
+    )
     return replace(
         ipv4,
         participants=ipv4.participants + ipv6.participants,
         trials=(*ipv4.trials, *trials),
-        sweeps=(*ipv4.sweeps, *sweeps),
+        sweeps=(*ipv4.sweeps, *port_scans),
         gaps=ipv4.gaps + ipv6.gaps,
     )
 

@@ -33,7 +33,7 @@ from meshproof.probes.observers.policy.port_scan import (
     resume_scan,
     sample_ports,
     scan_timeout,
-    tcp_sweep,
+    tcp_scan,
 )
 from meshproof.probes.observers.policy.scan_budget import ScanBudget
 from meshproof.probes.runtime import ops
@@ -80,16 +80,20 @@ def scan_ingress(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget, sou
         with clusters.bulk_traffic():
             return [_run_scan(clusters, cluster, matrix, scan, budget) for scan in by_source[source]]
 
-    sweeps: list[PortScan] = []
+    port_scans: list[PortScan] = []
     gaps = []
     for source, result in clusters.each(by_source, matrix.region, run):
         if isinstance(result, ProbeError):
             pod = matrix.endpoints[source].participant
             gaps.append(Gap.of(pod.region, f"port scans from {pod.name}", result, (INGRESS_SCANS,), pod.node))
         else:
-            sweeps += result
-    batch.record(((sweep.source, sweep.target), [sweep]) for sweep in sweeps if is_conclusive(sweep, budget))
-    return ScanResults((*kept_scans(batch), *sweeps), tuple(gaps))
+            port_scans += result
+    batch.record(
+        ((port_scan.source, port_scan.target), [port_scan])
+        for port_scan in port_scans
+        if is_conclusive(port_scan, budget)
+    )
+    return ScanResults((*kept_scans(batch), *port_scans), tuple(gaps))
 
 
 def probe_pod_sources(clusters: Clusters, matrix: FlowMatrix, predictor: PolicyPredictor) -> dict[int, int]:
@@ -153,12 +157,12 @@ def _run_scan(clusters: Clusters, cluster: Cluster, matrix: FlowMatrix, scan: _S
     passes = []
     while True:
         passes.append(resume_scan(scan_ports(scan.ports), scan_ports))
-        sweep = tcp_sweep(scan.source.index, scan.target.index, scan.ports, *passes)
-        repeat = before and sweep.lossy and not sweep.undecided and len(passes) < MAX_PASSES
+        port_scan = tcp_scan(scan.source.index, scan.target.index, scan.ports, *passes)
+        repeat = before and port_scan.lossy and not port_scan.undecided and len(passes) < MAX_PASSES
         if not repeat or (not scan.ports and budget.reserve(sender, receiver, rate=RATE)):
             break
     control = before and _controls_pass(clusters, matrix, scan.controls)
-    return replace(sweep, control=control, limited_by=scan.limited_by)
+    return replace(port_scan, control=control, limited_by=scan.limited_by)
 
 
 def _scan_ports(cluster: Cluster, matrix: FlowMatrix, scan: _Scan, ports: Sequence[int]) -> PortScanResult:

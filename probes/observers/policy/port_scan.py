@@ -52,11 +52,11 @@ ScanBatch = Batch[tuple[int, int], list[PortScan]]
 class ScanResults:
     """The results of all port scans."""
 
-    sweeps: tuple[PortScan, ...]
+    port_scans: tuple[PortScan, ...]
     gaps: tuple[Gap, ...] = ()
 
 
-def sweep_ports(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> ScanResults:
+def scan_between_members(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> ScanResults:
     """Scan TCP and then UDP ports between one pair of database pods for each ordered pair of regions, concurrently."""
     if budget.width is ScanWidth.NONE:
         return ScanResults(())
@@ -74,25 +74,25 @@ def sweep_ports(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> S
         for target, ports in listeners.items()
         if not _bound_ports(ports)
     ]
-    sweeps = kept_scans(batch)
+    port_scans = kept_scans(batch)
 
     def run(cluster: Cluster, pair: tuple[int, int]) -> list[PortScan]:
         source, target = (matrix.endpoints[index].participant for index in pair)
         limited_by = budget.reserve(source, target, rate=rate) if in_full else ""
         tcp = () if in_full and not limited_by else sample
-        found = _sweep_pair(cluster, matrix, *pair, tcp, _bound_ports(listeners.get(pair[1], ())), rate=rate)
-        return [replace(sweep, limited_by=limited_by) for sweep in found]
+        found = _scan_pair(cluster, matrix, *pair, tcp, _bound_ports(listeners.get(pair[1], ())), rate=rate)
+        return [replace(port_scan, limited_by=limited_by) for port_scan in found]
 
     for (source, target), result in clusters.each(pairs, lambda pair: matrix.region(pair[0]), run):
         if isinstance(result, ProbeError):
             name = matrix.endpoints[source].participant.name
             gaps.append(Gap.of(matrix.region(source), f"port scans from {name}", result, ("sweeps",)))
         else:
-            sweeps += result
+            port_scans += result
             lacks_udp = target in listeners and not _bound_ports(listeners[target])
-            if not lacks_udp and all(is_conclusive(sweep, budget) for sweep in result):
+            if not lacks_udp and all(is_conclusive(port_scan, budget) for port_scan in result):
                 batch.record([((source, target), result)])
-    return ScanResults(tuple(sweeps), tuple(gaps))
+    return ScanResults(tuple(port_scans), tuple(gaps))
 
 
 def begin_scans(clusters: Clusters, matrix: FlowMatrix, pairs: Iterable[tuple[int, int]]) -> ScanBatch:
@@ -107,27 +107,29 @@ def begin_scans(clusters: Clusters, matrix: FlowMatrix, pairs: Iterable[tuple[in
         key = source.kind, source.role, source.namespace, target.name, target.ip
         return Measurement(key, (source.region, source.node), (target.region, target.node))
 
-    def is_as_declared(sweep: PortScan) -> bool:
-        source, target = matrix.peers[sweep.source], matrix.peers[sweep.target]
-        declared = matrix.allowed_ports(source, target) if sweep.protocol == "TCP" else ()
-        return set(sweep.reached) == set(declared)
+    def is_as_declared(port_scan: PortScan) -> bool:
+        source, target = matrix.peers[port_scan.source], matrix.peers[port_scan.target]
+        declared = matrix.allowed_ports(source, target) if port_scan.protocol == "TCP" else ()
+        return set(port_scan.reached) == set(declared)
 
-    return clusters.measurements.begin(pairs, describe, passed=lambda sweeps: all(map(is_as_declared, sweeps)))
+    return clusters.measurements.begin(pairs, describe, passed=lambda port_scans: all(map(is_as_declared, port_scans)))
 
 
 def kept_scans(batch: ScanBatch) -> list[PortScan]:
     """Return the earlier port scans that need no repetition, with their endpoint indexes updated to current ones."""
-    return [replace(sweep, source=a, target=b) for (a, b), sweeps in batch.kept.items() for sweep in sweeps]
+    return [
+        replace(port_scan, source=a, target=b) for (a, b), port_scans in batch.kept.items() for port_scan in port_scans
+    ]
 
 
-def is_conclusive(sweep: PortScan, budget: ScanBudget) -> bool:
+def is_conclusive(port_scan: PortScan, budget: ScanBudget) -> bool:
     """Return whether a port scan's result is final, so that the scan need not be repeated.
 
     It is False if the control failed, packets were lost or a port is undecided. It is also False if `budget` limited
     the scan to a sample of ports and a retry could allow more.
     """
-    narrowed = sweep.limited_by and not budget.is_known
-    return sweep.control is not False and not (sweep.undecided or sweep.lossy or narrowed)
+    narrowed = port_scan.limited_by and not budget.is_known
+    return port_scan.control is not False and not (port_scan.undecided or port_scan.lossy or narrowed)
 
 
 def sample_ports(clusters: Clusters, count: int) -> tuple[int, ...]:
@@ -166,7 +168,7 @@ def combine_scans(earlier: PortScanResult, later: PortScanResult) -> PortScanRes
     }
 
 
-def tcp_sweep(source: int, target: int, sample: Sequence[int], *passes: PortScanResult) -> PortScan:
+def tcp_scan(source: int, target: int, sample: Sequence[int], *passes: PortScanResult) -> PortScan:
     """Merge the passes of a TCP port scan into a `PortScan` fact. `sample` is empty if all ports were scanned."""
     result = reduce(combine_scans, passes)
     return PortScan(
@@ -205,7 +207,7 @@ def _bound_ports(result: tuple[int, ...] | ProbeError) -> tuple[int, ...]:
     return () if isinstance(result, ProbeError) else result
 
 
-def _sweep_pair(
+def _scan_pair(
     cluster: Cluster, matrix: FlowMatrix, source: int, target: int, tcp: Sequence[int], udp: Sequence[int], *, rate: int
 ) -> Iterator[PortScan]:
     """Yield the TCP and UDP scans from one pod to another. Raises ProbeError, also if no declared port responds."""
@@ -243,7 +245,7 @@ def _sweep_pair(
     udp_result = ops.probe.result(probes)
     if not allowed & set(tcp_result["reached"]):
         raise ProbeError(f"no declared port of {peer.participant.name} responded")
-    yield tcp_sweep(source, target, tcp, tcp_result)
+    yield tcp_scan(source, target, tcp, tcp_result)
     if not udp:  # an empty `ports` would mean that all ports were scanned
         return
     outcomes = column(udp_result["batches"][0], "outcome")

@@ -34,7 +34,7 @@ class Scan:
         refusing: the target resets even declared connections, so a reset does not show that policy admits a port.
     """
 
-    sweep: PortScan
+    port_scan: PortScan
     source: Participant
     target: Participant
     filter_resets: bool
@@ -43,16 +43,16 @@ class Scan:
     @property
     def ports(self) -> Sequence[int]:
         """The ports that were tried."""
-        return self.sweep.ports or range(self.sweep.first, self.sweep.last + 1)
+        return self.port_scan.ports or range(self.port_scan.first, self.port_scan.last + 1)
 
     @property
     def reached(self) -> Sequence[int]:
         """The ports on which the target itself responded."""
-        if self.refusing and self.sweep.protocol == "TCP":
-            return self.sweep.accepted or ()
-        if self.filter_resets and self.sweep.accepted is not None:
-            return self.sweep.accepted
-        return self.sweep.reached
+        if self.refusing and self.port_scan.protocol == "TCP":
+            return self.port_scan.accepted or ()
+        if self.filter_resets and self.port_scan.accepted is not None:
+            return self.port_scan.accepted
+        return self.port_scan.reached
 
     @property
     def origin(self) -> str:
@@ -62,21 +62,27 @@ class Scan:
 
     def flow(self, port: int, outcome: ProbeOutcome) -> ObservedFlow:
         """Return one port of this scan as an `ObservedFlow` with the given outcome."""
-        trial = FlowTrial(self.sweep.source, self.sweep.target, self.sweep.protocol, port, outcome)
+        trial = FlowTrial(self.port_scan.source, self.port_scan.target, self.port_scan.protocol, port, outcome)
         return ObservedFlow(self.source, self.target, trial)
 
     def __str__(self) -> str:
-        sweep = self.sweep
-        return (f"{len(sweep.ports)} of " if sweep.ports else "") + f"{sweep.protocol} {sweep.first}-{sweep.last}"
+        port_scan = self.port_scan
+        return (
+            f"{len(port_scan.ports)} of " if port_scan.ports else ""
+        ) + f"{port_scan.protocol} {port_scan.first}-{port_scan.last}"
 
 
 def scans_from(enforcement: Enforcement, *, database: bool) -> list[Scan]:
     """Return the port scans that database pods sent or, if `database` is false, those that all other pods sent."""
     scans, resets = [], resets_of(enforcement)
-    for sweep in enforcement.sweeps:
-        source, target = enforcement.participants[sweep.source], enforcement.participants[sweep.target]
+    for port_scan in enforcement.sweeps:
+        source, target = enforcement.participants[port_scan.source], enforcement.participants[port_scan.target]
         if (role_of(source) == DATABASE) is database:
-            scans.append(Scan(sweep, source, target, sweep.target in resets.filtered, sweep.target in resets.refusing))
+            scans.append(
+                Scan(
+                    port_scan, source, target, port_scan.target in resets.filtered, port_scan.target in resets.refusing
+                )
+            )
     return scans
 
 
@@ -115,23 +121,23 @@ def _open_ports(scan: Scan, flows: list[ObservedFlow], predictor: PolicyPredicto
 
 
 def _incomplete(scan: Scan, predictor: PolicyPredictor) -> Iterator[Finding]:
-    source, target, sweep = scan.source, scan.target, scan.sweep
+    source, target, port_scan = scan.source, scan.target, scan.port_scan
     subject = PathRef(describe_participant(source), describe_participant(target) + f", {scan}")
-    if sweep.undecided:
-        observed = f"no result for {pluralize(len(sweep.undecided), 'port')}: {_format_ports(sweep.undecided)}"
-        if sweep.timed_out:
-            observed += f"; time ran out after {sweep.seconds:.0f} s"
-            observed += "" if sweep.ports else " (--port-scan sample needs less)"
+    if port_scan.undecided:
+        observed = f"no result for {pluralize(len(port_scan.undecided), 'port')}: {_format_ports(port_scan.undecided)}"
+        if port_scan.timed_out:
+            observed += f"; time ran out after {port_scan.seconds:.0f} s"
+            observed += "" if port_scan.ports else " (--port-scan sample needs less)"
         yield Finding(subject, "a result for every port", observed)
-    if scan.refusing and len(scan.reached) < len(sweep.reached):
+    if scan.refusing and len(scan.reached) < len(port_scan.reached):
         yield Finding(subject, "a conclusive scan", UNEXPLAINED_RESET)
-    elif sweep.control is False:
+    elif port_scan.control is False:
         yield Finding(subject, "a conclusive scan", "a positive control was missing or failed")
-    elif sweep.lossy:
-        counts = ", then ".join(f"{lost} of {sent}" for lost, sent in sweep.loss)
+    elif port_scan.lossy:
+        counts = ", then ".join(f"{lost} of {sent}" for lost, sent in port_scan.loss)
         yield Finding(subject, "a conclusive scan", f"{counts} control SYNs were lost during the scan")
     declared = declared_open_ports(predictor.plan, (role_of(source), source.region), (role_of(target), target.region))
-    if sweep.protocol == "TCP" and (missed := declared.intersection(scan.ports).difference(sweep.reached)):
+    if port_scan.protocol == "TCP" and (missed := declared.intersection(scan.ports).difference(port_scan.reached)):
         observed = f"{format_list(sorted(missed))} did not respond"
         yield Finding(subject, "the declared ports to respond (control)", observed)
 
@@ -149,7 +155,7 @@ def ingress_coverage(
     covered = {pod: (0, "") for pod in enforcement.participants if (pod.kind, pod.role) == (PeerKind.MEMBER, DATABASE)}
     for scan in scans:
         unsent = _denied_at_source(scan, predictor)
-        covered[scan.target] = len(scan.ports) - len(unsent.union(scan.sweep.undecided)), scan.origin
+        covered[scan.target] = len(scan.ports) - len(unsent.union(scan.port_scan.undecided)), scan.origin
         if unsent:
             remarks.append(f"policy denies the scanning pod in {scan.source.region} TCP {_format_ports(unsent)}")
     remarks += sampling_remarks(scans)
@@ -162,7 +168,7 @@ def ingress_coverage(
 
 def sampling_remarks(scans: Iterable[Scan]) -> list[str]:
     """Return a remark for each reason why scans were limited to a sample."""
-    limited = grouped((scan.sweep.limited_by, describe_participant(scan.target)) for scan in scans)
+    limited = grouped((scan.port_scan.limited_by, describe_participant(scan.target)) for scan in scans)
     return [
         f"the ports of {format_list(dict.fromkeys(pods))} were sampled: {reason}"
         for reason, pods in limited.items()

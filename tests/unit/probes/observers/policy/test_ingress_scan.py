@@ -57,7 +57,7 @@ def scan(monkeypatch):
         clusters = Mock(run_id="run", each=lambda items, _, work: [(item, work(None, item)) for item in items])
         clusters.measurements, clusters.bulk_traffic = measurements, nullcontext
         budget = ScanBudget(width, {("east", "n1"): DataPlane.NETFILTER, ("east", "n2"): second})
-        return ingress_scan.scan_ingress(clusters, MATRIX, budget, ingress_scan.no_role_sources(MATRIX)).sweeps
+        return ingress_scan.scan_ingress(clusters, MATRIX, budget, ingress_scan.no_role_sources(MATRIX)).port_scans
 
     return run
 

@@ -278,7 +278,9 @@ def test_port_scan_waits_for_policy_to_admit_the_test_pods(loopback_mesh, monkey
         return TrialBatch((FlowTrial(0, 1, "TCP", 26257, outcomes.pop(0)),))
 
     monkeypatch.setattr(flows, "quick_probe", quick_probe)
-    monkeypatch.setattr(enforcement, "sweep_ports", lambda *_: unused_at_scan.append(len(outcomes)) or ScanResults(()))
+    monkeypatch.setattr(
+        enforcement, "scan_between_members", lambda *_: unused_at_scan.append(len(outcomes)) or ScanResults(())
+    )
     observe_enforcement(mesh, probe_set)
     assert unused_at_scan == [0]
 
@@ -298,10 +300,10 @@ def test_only_the_matrix_and_the_scans_are_bulk_traffic(loopback_mesh, monkeypat
         monkeypatch.setattr(enforcement, name, recording)
 
     monkeypatch.setattr(enforcement, "scan_ingress", lambda *_: ScanResults(()))  # it has its own reservation
-    for name in ("deployed_test_pods", "sweep_ports", "probe_relabelling"):
+    for name in ("deployed_test_pods", "scan_between_members", "probe_relabelling"):
         record(name)
     observe_enforcement(mesh, probe_set)
-    assert reserved == {"deployed_test_pods": False, "sweep_ports": True, "probe_relabelling": False}
+    assert reserved == {"deployed_test_pods": False, "scan_between_members": True, "probe_relabelling": False}
 
 
 def test_new_pod_serves_the_matrix_even_if_relabelling_is_refused(loopback_mesh):

@@ -12,7 +12,7 @@ from meshproof.model.plan import AllowedFlow, PolicyPlan, PolicyRole
 from meshproof.probes.observers.policy import port_scan
 from meshproof.probes.observers.policy.flows import FlowEndpoint
 from meshproof.probes.observers.policy.matrix import FlowMatrix
-from meshproof.probes.observers.policy.port_scan import ScanWidth, sweep_ports
+from meshproof.probes.observers.policy.port_scan import ScanWidth, scan_between_members
 from meshproof.probes.observers.policy.scan_budget import ScanBudget
 from meshproof.probes.runtime.agent_client import AgentRun
 from meshproof.probes.runtime.measurements import MeasurementCache
@@ -55,15 +55,17 @@ def scan(monkeypatch):
             each=lambda items, _, work: [(item, work(None, item)) for item in items],
         )
         endpoints = database_pod("east", "10.1.0.1"), database_pod("west", "10.2.0.1")
-        return sweep_ports(mesh, FlowMatrix(POLICY, services_routed=False, endpoints=endpoints), ScanBudget(width))
+        return scan_between_members(
+            mesh, FlowMatrix(POLICY, services_routed=False, endpoints=endpoints), ScanBudget(width)
+        )
 
     return run
 
 
 @pytest.mark.parametrize("listeners", [ProbeError("the exec broke"), ()])
-def test_udp_listener_failure_does_not_stop_tcp_sweep(scan, listeners):
+def test_udp_listener_failure_does_not_stop_tcp_scan(scan, listeners):
     result = scan(listeners, "dropped")
-    assert [sweep.protocol for sweep in result.sweeps] == ["TCP", "TCP"]
+    assert [sweep.protocol for sweep in result.port_scans] == ["TCP", "TCP"]
     assert {(gap.region, gap.parts) for gap in result.gaps} == {("east", ("sweeps",)), ("west", ("sweeps",))}
 
 
@@ -72,7 +74,7 @@ def test_udp_listener_failure_does_not_stop_tcp_sweep(scan, listeners):
 )
 def test_classifies_udp_outcomes(scan, outcome, reached, undecided):
     result = scan((7,), outcome)
-    assert {(sweep.reached, sweep.undecided) for sweep in result.sweeps if sweep.protocol == "UDP"} == {
+    assert {(sweep.reached, sweep.undecided) for sweep in result.port_scans if sweep.protocol == "UDP"} == {
         (reached, undecided)
     }
     assert not result.gaps
@@ -83,8 +85,8 @@ def test_classifies_udp_outcomes(scan, outcome, reached, undecided):
 )
 def test_only_a_scan_that_passed_is_kept_after_a_change(scan, listeners, outcome, port):
     scan(listeners, outcome)
-    assert [sweep.ports for sweep in scan((9,), "dropped").sweeps if sweep.protocol == "UDP"] == [(port,)] * 2
+    assert [sweep.ports for sweep in scan((9,), "dropped").port_scans if sweep.protocol == "UDP"] == [(port,)] * 2
 
 
 def test_a_full_scan_between_regions_needs_known_room(scan):
-    assert all(sweep.ports and sweep.limited_by for sweep in scan((7,), "dropped", ScanWidth.ALL).sweeps)
+    assert all(sweep.ports and sweep.limited_by for sweep in scan((7,), "dropped", ScanWidth.ALL).port_scans)
