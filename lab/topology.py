@@ -459,7 +459,10 @@ POLICY = PolicyPlan(
 
 
 def policy_in(*namespaces: str) -> PolicyPlan:
-    """Return `POLICY` with every role limited to the namespaces, as the policy add-on requires."""
+    """Return the lab's allowed flows, with each role (a group of pods, such as clients) limited to `namespaces`.
+
+    The add-on that installs network policies requires every role to name its namespaces.
+    """
     return replace(POLICY, all_roles=tuple(replace(role, namespaces=namespaces) for role in POLICY.roles))
 
 

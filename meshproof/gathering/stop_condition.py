@@ -84,7 +84,7 @@ class _LastingSymptom:
         self._since = math.inf
 
     def evaluate(self, samples: Samples, now: float) -> str:
-        """Add a poll's samples. Return a message if the metric has been above 0 for `limit` seconds; otherwise ""."""
+        """Add a poll's samples. Return a message if the metric has lasted `limit` seconds with all pods up; else ""."""
         listed = {sample.region for sample in samples.pods or ()}
         if listed != self._regions:  # the next listing shows any restart
             return ""

@@ -54,7 +54,7 @@ class Context:
 
 
 def decide(finding: Finding, context: Context, *, is_gap: bool) -> Decision:
-    """Return whether a finding is waived, advisory, undecided or fails the run (tried in this order), and why.
+    """Return a finding's status and the reason: waived, advisory, undecided or fails the run, tried in this order.
 
     `is_gap` says that the finding is a missing fact, and not a violation.
     """

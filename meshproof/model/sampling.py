@@ -39,7 +39,7 @@ class NodeSample:
     peers: int = PEERS
 
     def pairs(self, sources: Iterable[NodeKey], targets: Iterable[NodeKey]) -> Iterator[NodePair]:
-        """Yield the sampled (source, target) pairs of distinct nodes. The order of the given nodes has no effect."""
+        """Yield each sampled (source, target) pair of distinct nodes once. The nodes' given order has no effect."""
         for senders, receivers in product(self._shuffled(sources), self._shuffled(targets)):
             if senders == receivers:
                 ahead = range(1, min(-(-self.peers // 2), len(senders) - 1) + 1)

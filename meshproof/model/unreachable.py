@@ -125,10 +125,9 @@ def _attributed(finding: Finding, cluster: UnreachableCluster) -> Finding:
 
 
 def depends_on(location: Location, region: str) -> bool:
-    """Return whether every path or place in `location` involves `region`.
+    """Return whether `location` involves `region`, and includes no path between other regions.
 
-    For a path, all sources or all targets must be in the region. Any other location must include the region, and at
-    most one other.
+    For a path, all sources or all targets must be in the region. Any other location may include one other region.
     """
     sources = {place.region for place in location.places}
     if location.targets:

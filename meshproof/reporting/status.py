@@ -47,7 +47,7 @@ def finding_status(compliance: Compliance, row: RequirementEntry, finding: Findi
 def status_message(compliance: Compliance, row: RequirementEntry) -> str:
     """Return "VERDICT: reason" for a requirement, for JUnit and Allure.
 
-    A note in parentheses is added if the verdict is an advisory, or is violated or inconclusive yet passes the gate.
+    A note in parentheses is added if the verdict does not imply its effect on the gate, as for an advisory.
     """
     tolerated = row.verdict in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) and row.id not in compliance.gate.blocking
     note = f" ({row.gate or 'does not fail the gate'})" if tolerated or row.label != row.verdict.value else ""

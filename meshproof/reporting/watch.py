@@ -40,7 +40,7 @@ def watch_gate(
 ) -> Gate:
     """Return the `Gate` that decides whether `meshproof watch` passes, from `verdicts` (by requirement id).
 
-    Other requirements do not count. The environment file's waivers apply.
+    Unreachable clusters count too, but no other requirement does. The environment file's waivers for `verdicts` apply.
     """
     today = run.started.date()
     waivers = tuple(waiver for waiver in fleet.plan.waivers if waiver.requirement in verdicts)

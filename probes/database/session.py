@@ -214,10 +214,10 @@ class SqlSession:
         return names, rows
 
     def discard(self, text: str, *, within: timedelta) -> OperationResponse:
-        """Run the query `text`, discard its rows, and return only whether it succeeded and its SQLSTATE.
+        """Run the query `text`, discard its rows, and return whether it succeeded and its SQLSTATE.
 
-        Rows and error texts are dropped because they may hold the user's data. A result of more than `MAX_CANARY_KIB`,
-        a timeout or a broken connection is a failure that closes the session.
+        Rows and the server's error texts are dropped because they may hold the user's data. A result of more than
+        `MAX_CANARY_KIB`, a timeout or a broken connection is a failure that closes the session.
         """
         connection, code, size = self._connection, "", 0
         connection.deadline = time.monotonic() + within.total_seconds()

@@ -312,7 +312,7 @@ class FlowProber:
     def _targets_at(self, flow: DeclaredFlow, home: str, address: IPv4Address) -> list[_Target] | str:
         """Return what to probe for a flow from the region `home` to `address`: a Service, a pod or an outside host.
 
-        If it is a Service without the flow's port, return a message that says so.
+        If it is a Service with nothing to probe, return a message that says why.
         """
         for region in (self._plan.region(home), *self._plan.others(home)):
             if address in region.service_cidr and (region.name == home or self._plan.services_routed):

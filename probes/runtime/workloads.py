@@ -55,10 +55,10 @@ def has_database_role(pod: KubeObject, plan: Plan) -> bool:
 
 
 def lasting_pods(pods: Iterable[KubeObject], role: PolicyRole, clusters: Clusters) -> list[KubeObject]:
-    """Return `pods`, which have `role`, without those that may soon disappear if the observation is being repeated.
+    """Return the `pods` to consider for `role`; in a repeated observation, without those that may soon disappear.
 
-    A repetition omits the pods created during the run. It always keeps database pods, and the first repetition also
-    keeps the pods of a ReplicaSet, DaemonSet or StatefulSet.
+    A repetition omits the pods created during the run, unless `role` is the database. The first repetition also keeps
+    the pods of a ReplicaSet, DaemonSet or StatefulSet.
     """
     if not clusters.repetition or role.name == DATABASE:
         return list(pods)

@@ -150,7 +150,7 @@ def _unknown_health(installed: Sequence[Component]) -> Iterator[Finding]:
 
 
 def _discount_absent_nodes(components: Sequence[Component], inventory: Inventory) -> list[Component]:
-    """Return the components, marking as complete each one that lacks replicas only on nodes that are down.
+    """Return the components, marking as complete each one that lacks replicas only on excluded nodes that are down.
 
     Calico's operator keeps waiting for such a replica, so its Progressing status is marked as healthy too.
     """

@@ -354,10 +354,9 @@ def _check_default_cluster(snapshot: PolicySnapshot, peer: _PeerSelector) -> Fin
 def _relies_on_default(
     plan: Plan, policies: Policies, snapshot: PolicySnapshot, peer: _PeerSelector, peers: list[_PeerSelector]
 ) -> bool:
-    """Return whether a policy allows some remote database pod only through selectors without a cluster label.
+    """Return whether `peer` allows a remote database pod that no selector with a cluster label allows.
 
-    That is so if `peer` is in an allow rule and matches the pod, and none of the `peers` that name a cluster in the
-    same region and kind of rule list matches it.
+    The selectors compared are those of `peers` from any policy in the same region, in the same kind of rule list.
     """
     explicit = _sibling_selectors_with_cluster(peer, peers)
     pods = (

@@ -384,7 +384,8 @@ def _unplanned_prefix(
 ) -> Finding:
     """Return the finding for a prefix that BGP must not advertise.
 
-    The cause is a kernel route that BIRD redistributes if `redistributed` has the prefix, else a missing export filter.
+    The cause is a kernel route that BIRD redistributes if the prefix is in `redistributed` and is not the default
+    route. Otherwise it is a missing export filter.
     """
     if prefix in redistributed and prefix != DEFAULT_ROUTE:  # every node has one
         nodes = format_list(map(qualify_name, redistributed[prefix]))
@@ -748,7 +749,7 @@ class _Fib:
 
     @property
     def gaps(self) -> list[Finding]:
-        """Return findings for the nodes' routing tables and the IPAM blocks that could not be read."""
+        """The findings for the nodes' routing tables and the IPAM blocks that could not be read."""
         return [
             *gap_findings([*self.inventory.gaps, *self.addressing.gaps]),
             *missing_region_gaps(self.plan, (block.region for block in self.addressing.blocks), "its blocks"),

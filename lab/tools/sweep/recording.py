@@ -58,7 +58,8 @@ class SweepRecording:
     def record(self, family: str, clusters: Clusters) -> Any:
         """Gather and return one kind of facts (`family`), and record the responses to its requests.
 
-        Each request is then failed in turn, to record also the requests that are sent only after a failure.
+        Each request is then failed in turn, to record also the requests that are sent only after a failure, unless the
+        gathering deletes or stops something. If it uses streams, the facts after each failure are recorded instead.
         """
         first = SweepTransport({}, self.run_id, "all")
         facts = self.observe(family, clusters, first)

@@ -92,9 +92,10 @@ def _baseline(recording: SweepRecording) -> dict[Check, ReplayedVerdict]:
 
 
 def sweep(recording: SweepRecording, family: str, sample: int | None = None) -> SweepResult:
-    """Fail in turn each request that gathers one kind of facts (`family`); return the forbidden verdict changes.
+    """Fail in turn the requests that gather one kind of facts (`family`); return the forbidden verdict changes.
 
-    After each failure, the checks that read those facts are evaluated again; see `is_flip`.
+    After each failure, the checks that read those facts are evaluated again; see `is_flip`. `sample` limits the number
+    of failures that are replayed.
     """
     plan, result = recording.fleet.plan, SweepResult()
     baseline = {check: baseline for check, baseline in _baseline(recording).items() if family in baseline.families}
@@ -116,10 +117,11 @@ def sweep(recording: SweepRecording, family: str, sample: int | None = None) -> 
 def _observations(
     recording: SweepRecording, family: str, result: SweepResult, sample: int | None
 ) -> Iterator[tuple[InjectionPoint | None, Any]]:
-    """Gather one kind of facts again with each request failed in turn, and yield (injected failure, facts).
+    """Gather one kind of facts again with one injected failure at a time, and yield (injected failure, facts).
 
-    A replay first yields (None, the facts without a failure). Facts that use streams cannot be replayed, so their
-    recorded results are yielded. The counts of requests and of injected failures in `result` are updated.
+    A replay first yields (None, the facts without a failure). If it is repeatable, it then tries each failure of
+    each request, or at most `sample` of them. Facts that use streams cannot be replayed, so their recorded results
+    are yielded. The counts of requests and of injected failures in `result` are updated.
     """
     if live := recording.live.get(family):
         result.requests, result.points = len({point.request for point in live}), len(live)

@@ -156,9 +156,9 @@ def _differences(
 
 
 def _are_comparable(family: str, earlier: Any, later: Any) -> bool:
-    """Return whether two runs gathered one kind of facts, such as "routing", in the same way and without sampling.
+    """Return whether two runs gathered one kind of facts (`family`) in the same way; False for sampled routing facts.
 
-    `family` names the kind, and `earlier` and `later` are the facts of the two runs.
+    `earlier` and `later` are the facts of the two runs.
     """
     if family == "routing":
         is_sampled = earlier.unsampled or later.unsampled  # each run draws another sample

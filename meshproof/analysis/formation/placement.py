@@ -164,7 +164,7 @@ def survival_table(plan: Plan, database: Database) -> list[Survival]:
 def _survival(
     plan: Plan, database: Database, goal: SurvivalGoal, region: str, units: Sequence[Placement], gaps: Sequence[Finding]
 ) -> Survival:
-    """Return whether the database of `goal` survives the loss of `region`, and why.
+    """Return a `Survival` that says whether the database of `goal` survives the loss of `region`, and why.
 
     `units` are the groups of ranges that would lose their quorum. `gaps` report placement data that is missing; with
     any of them, the result is unknown unless a group of ranges is certain to fail.

@@ -140,7 +140,7 @@ class CiliumEngine:
     def _evaluate_rules(
         self, matcher: RuleMatcher, options: EngineOptions, flow: Flow, direction: Direction
     ) -> DirectionDecision:
-        """Return whether a pod's deny rules, then its allow rules, permit a flow that the Admin tier left undecided."""
+        """Return the decision of a pod's deny, then allow rules on a flow that the Admin tier does not decide."""
         rules = self.index.effective_rules(flow.subject(direction), direction)
         if rule := matcher.first_match(rules.deny_rules, flow, direction):
             return DirectionDecision(False, rule.path)
@@ -153,7 +153,7 @@ class CiliumEngine:
     def _evaluate_allow(
         self, rules: EffectiveRules, matcher: RuleMatcher, options: EngineOptions, flow: Flow, direction: Direction
     ) -> DirectionDecision:
-        """Return whether the allow rules, the Baseline tier or a default permit a flow that matches no deny rule."""
+        """Return the decision of the allow rules, the Baseline tier or a default on a flow matching no deny rule."""
         pod, peer = (flow.target, flow.source) if direction is Direction.INGRESS else (flow.source, flow.target)
         if (
             direction is Direction.INGRESS

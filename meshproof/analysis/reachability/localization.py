@@ -138,10 +138,10 @@ def _places(pair: NodePair, *, directed: bool) -> Iterator[str]:
 
 
 def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Finding], list[str]]:
-    """Return (violations, remarks) for sampled Service and DNS requests that fail more often than the loss budget.
+    """Return (violations, remarks) for sampled Service and DNS requests that fail more than the loss budget allows.
 
     A violation names the target if it fails for all its clients, and otherwise the client node. If no request of a kind
-    got a response in a region, from any node or replica, there is no positive control, and only a remark is returned.
+    got a response in a region, from any node or replica, there is no positive control, and they cause only a remark.
     """
     limit = 2 * plan.budgets.loss  # a request and its response
     groups = grouped(((sample.source[0], sample.kind, sample.zone), sample) for sample in samples)

@@ -208,10 +208,10 @@ def pod_sign(pod: DatabasePod) -> Sign | None:
 
 
 def conclusive_replies(database: Database, region: str) -> Sequence[HealthResponse]:
-    """Return the health endpoint replies of a region's database pods, or none if only the HTTP port seems broken.
+    """Return the results of the requests to the health endpoints of a region's database pods, if they show health.
 
-    CockroachDB's HTTP port seems broken (DB-FORM-004) if no node of the region answers on it, while the region's SQL
-    port is not known to be silent. The replies then say nothing about the nodes' health.
+    They do not, and the result is empty, if only CockroachDB's HTTP port is broken (DB-FORM-004): no request of the
+    region got an answer, but no SQL login there went unanswered.
     """
     replies = [reply for reply in database.health if reply.region == region]
     answers = any(reply.status is not None and reply.status not in REJECTED_REQUEST for reply in replies)

@@ -178,7 +178,7 @@ def _count_crashes(baseline: Sequence[PodSample], samples: Sequence[PodSample], 
 
 
 def _indicator(kind: Kind, subject: str, what: str, levels: Levels, window: Window) -> Indicator:
-    """Return how long a symptom lasted, from `levels`: the (time, number of affected ranges, nodes or pods) per poll.
+    """Return a symptom's `Indicator`, from `levels`: the (time, number of affected ranges, nodes or pods) per poll.
 
     `what` names the things counted. A symptom lasts from the first to the last of the consecutive polls that show it,
     so one in a single poll lasts 0 s.

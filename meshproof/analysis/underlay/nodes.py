@@ -180,7 +180,7 @@ class PortPlan:
 
     @property
     def gaps(self) -> list[Finding]:
-        """An inconclusive finding for each region whose clustermesh-apiserver has no NodePort or load balancer."""
+        """An inconclusive finding per region whose clustermesh-apiserver has no known NodePort or load balancer."""
         return [
             Finding(
                 ClusterRef(region),

@@ -79,7 +79,7 @@ def probe(file: Path, source: str, target: str, expect: Literal["open", "closed"
 def _probe_and_print(clusters: Clusters, cleanup: ExitStack, *, labels: Mapping[Outcome, str]) -> Outcome:
     """Probe the plan's only flow from each region, print the results and return the worst outcome.
 
-    `labels` has the word to print for each outcome. Raises ProbeError.
+    `labels` maps some outcomes to words that are printed instead of their names. Raises ProbeError.
     """
     plan, probes_on = clusters.fleet.plan, cleanup.enter_context(probe_pods(clusters))
     prober = FlowProber(clusters, probes_on)

@@ -872,7 +872,7 @@ def any_ready(samples: MonitorSamples, region: str) -> bool:
 
 
 def all_unready(samples: MonitorSamples, regions: Sequence[str], since: float) -> bool:
-    """Return whether all database pods in `regions` are unready, by their latest response since `since`.
+    """Return whether no database pod in `regions` is ready, by its latest response (if any) since `since`.
 
     The result is False if one of the regions has no readiness sample in that time.
     """

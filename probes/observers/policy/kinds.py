@@ -105,7 +105,7 @@ def _with_tiers(verb: str, resources: Iterable[tuple[str, str]], purpose: str) -
 
 
 def dry_run_policies(clusters: Clusters, objects: Iterable[PolicyObject]) -> Policies:
-    """Submit each policy to its API server as a dry run, and return the verdicts in `Policies.admissions`.
+    """Submit each policy of a supported kind to its API server as a dry run; return the verdicts in `admissions`.
 
     An error other than a validation failure becomes a gap.
     """

@@ -72,7 +72,7 @@ Node = tuple[str, str]
 
 @observer("database_ports", after=["loss"], network=NetworkUse.QUIET, cross_region=True, needs_database=True)
 def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabasePorts:
-    """Test from every node whether full-size TCP segments pass to and from the database ports open to clients."""
+    """Exchange full-size TCP segments between every node and the database ports that the plan opens to clients."""
     clients = tuple(replace(pod, client_only=False) for pod in probe_set.clients())
     plan, prober = clusters.fleet.plan, PairProber(clusters, replace(probe_set, pods=clients))
     members = _members(clusters, prober)

@@ -176,7 +176,7 @@ def _run(cluster: Cluster, pod: ProbePod, targets: list[ProbePod]) -> AgentRun:
 
 
 def read_health(endpoint: int, run: AgentRun | ProbeError) -> AgentHealth:
-    """Return whether a probe agent ran and passed its self-check, as a fact. `endpoint` is its pod's index."""
+    """Return a probe agent's health: whether it ran and passed its self-check. `endpoint` is its pod's index."""
     if isinstance(run, ProbeError):
         return AgentHealth(endpoint, loopback_ok=False, error=str(run), reason=run.gap_reason)
     return AgentHealth(endpoint, not run.control_failure, run.retries, run.control_failure)

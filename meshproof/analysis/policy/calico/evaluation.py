@@ -79,7 +79,7 @@ class CalicoEngine:
         return self._evaluate_host(host, flow, direction) if host else NOT_ENFORCED
 
     def decide_tunnel(self, host: HostEndpoint, flow: Flow, direction: Direction) -> DirectionDecision:
-        """Return whether a host endpoint's policies allow the outer packet of Calico's own tunnel, and by which rule.
+        """Return the decision of a host endpoint's policies on the outer packet of Calico's own tunnel.
 
         Felix accepts it from and to known nodes before normal policy, but after untracked and pre-DNAT policy. It
         ignores untracked policy on an endpoint for all interfaces. Source: felix/rules/static.go.
@@ -89,7 +89,7 @@ class CalicoEngine:
         return self._evaluate_host_tiers(host, flow, direction, EnforcementStage.PRE_DNAT) or NOT_ENFORCED
 
     def _evaluate_pod(self, pod: Endpoint, flow: Flow, direction: Direction) -> DirectionDecision:
-        """Return whether a pod's policies allow a flow. Between nodes, its host's forward policies apply too."""
+        """Return the decision of a pod's policies and, between nodes, of its host endpoint's forward policies."""
         if direction is Direction.EGRESS and (flow.protocol, flow.port) == (_UDP, VXLAN_PORT):
             return _ENCAPSULATED
         view = self.view(pod.cluster)
@@ -118,7 +118,7 @@ class CalicoEngine:
         return DirectionDecision(False, "profile/none")
 
     def _evaluate_forwarded(self, host: HostEndpoint, flow: Flow, direction: Direction) -> DirectionDecision | None:
-        """Return whether a host's policies allow a flow that the node forwards; None if no policy decides it.
+        """Return the decision of a host's policies on a flow that the node forwards; None if no policy decides it.
 
         Untracked and pre-DNAT policies come first, and then the others with `applyOnForward`.
         """
@@ -127,7 +127,7 @@ class CalicoEngine:
         )
 
     def _evaluate_pre_routing(self, host: HostEndpoint, flow: Flow, direction: Direction) -> DirectionDecision | None:
-        """Return whether a host's untracked or (for ingress) pre-DNAT policies allow a flow; None if none decides."""
+        """Return the decision of a host's untracked, then (for ingress) pre-DNAT policies; None if none decides."""
         decision = self._evaluate_host_tiers(host, flow, direction, EnforcementStage.UNTRACKED)
         if decision is None and direction is Direction.INGRESS:
             decision = self._evaluate_host_tiers(host, flow, direction, EnforcementStage.PRE_DNAT)
@@ -143,7 +143,7 @@ class CalicoEngine:
     def _evaluate_tiers(
         self, view: ClusterView, member: int, flow: Flow, direction: Direction, stage: EnforcementStage
     ) -> DirectionDecision | None:
-        """Return whether Calico's tiers allow a flow at the endpoint `view.resources[member]`; None if none decides.
+        """Return the decision of Calico's tiers on a flow at the endpoint `view.resources[member]`, or None.
 
         If a Pass rule matches for a pod and no later tier decides, the profile of the pod's namespace allows the flow.
         """

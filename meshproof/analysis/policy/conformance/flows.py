@@ -90,8 +90,8 @@ def check_allowed(
 
     `denied` has the required connections that policy is predicted to deny. Each is a violation unless its probe passed.
 
-    A failed probe is only inconclusive if the policies do not deny the flow and no other probe passed between the same
-    nodes, or if a default deny stops it at one of the run's own pods.
+    A failed probe is inconclusive, not a violation, if the policies do not deny the flow and no other probe passed
+    between the same nodes, or if a default deny stops it at one of the run's own pods.
 
     `key` maps a flow to the case that it covers. `required` maps each case that needs a probe to its description.
     `expected` and `what` are passed to `conclude`.

@@ -165,7 +165,7 @@ class PolicyPredictor:
             yield replace(end, address=node, cluster=participant.region, labels=labels), target_port
 
     def decide(self, flow: ObservedFlow) -> PolicyDecision | None:
-        """Return whether the policies allow a flow's egress and ingress; None if there is no reliable prediction.
+        """Return the policies' decisions on a flow's egress and ingress; None if there is no reliable prediction.
 
         There is none if either cluster was not read, the source is spoofed, or the answer depends on an unresolved name
         or on where the API server runs.
