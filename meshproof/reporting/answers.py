@@ -355,7 +355,8 @@ def _with_limits(sentence: str, basis: _Basis, run: _Run) -> str:
 
 def _reason_for_doubt(basis: _Basis, *, is_prediction: bool) -> str:
     """Return a prefix for an answer's sentence, such as "Some tests did not run, but"; "" if none is needed."""
-    if basis.failed or basis.root_causes or any(row in basis.violated for row in basis.undecided):
+    symptoms = [row for row in basis.violated if row.follows_from and row not in basis.essential]
+    if basis.failed or basis.violated != symptoms:
         return "A related test failed, but"
     row = basis.worst_undecided
     if row is None:
