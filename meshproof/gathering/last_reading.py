@@ -6,6 +6,7 @@ from concurrent.futures import CancelledError
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
+from meshproof.analysis.formation.refusals import explain_rejection
 from meshproof.analysis.service.state import DatabaseState
 from meshproof.logs import ignore_errors, log
 from meshproof.model.availability import State
@@ -32,21 +33,30 @@ def latest_reading(run: Run, plan: Plan) -> DatabaseReading | None:
     If the database was read before a loss or a crash that the run knows of, the result has a `failure` instead.
     """
     if last := _read_file(run, _NAME, DatabaseReading):
-        return with_losses(_with_failed_writes(last, _read_file(run, "database", Database)), read_unreachable(run))
+        return with_losses(_with_failed_rows(last, _read_file(run, "database", Database)), read_unreachable(run))
     first = _reading_of_checks(run, plan)
     return with_losses(first, read_unreachable(run)) if first else None
 
 
-def _with_failed_writes(last: DatabaseReading, earlier: Database | None) -> DatabaseReading:
-    """Add the writes that failed in the `earlier` facts to the last reading, which itself tries no write."""
+def _with_failed_rows(last: DatabaseReading, earlier: Database | None) -> DatabaseReading:
+    """Add the failures to write or read test rows in the `earlier` facts to the last reading, which tries neither.
+
+    A statement that the server rejected, as for a missing privilege, is no such failure.
+    """
     if last.database is None or earlier is None:
         return last
-    failed = {gateway.region for gateway in earlier.gateways if gateway.node and gateway.written is False}
-    gateways = tuple(
-        replace(gateway, written=False) if gateway.written is None and gateway.region in failed else gateway
-        for gateway in last.database.gateways
-    )
-    return replace(last, database=replace(last.database, gateways=gateways))
+    logins = (login for login in earlier.gateways if login.node and not explain_rejection(login.detail, login.code))
+    earlier_logins = {login.region: login for login in logins}
+    gateways = []
+    for login in last.database.gateways:
+        before = earlier_logins.get(login.region)
+        if before and before.read is False and login.read is None:
+            login = replace(login, read=False)
+        if before and before.written is False and login.written is None:
+            login = replace(login, written=False)
+        gateways.append(login)
+    gaps = *last.database.gaps, *(gap for gap in earlier.gaps_naming("large_rows") if gap.shows_fault)
+    return replace(last, database=replace(last.database, gateways=tuple(gateways), gaps=gaps))
 
 
 def with_losses(reading: DatabaseReading, unreachable: tuple[UnreachableCluster, ...]) -> DatabaseReading:

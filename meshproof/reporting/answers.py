@@ -347,16 +347,23 @@ def _with_limits(sentence: str, basis: _Basis, run: _Run) -> str:
     if is_prediction:
         if exempt := database_of(run.plan).single_region:
             sentence += f", apart from {format_list(exempt, limit=len(exempt))}"
-    elif nodes := _uncovered_nodes(run.results):
-        sentence = _apart_from(nodes, sentence)
+    elif places := _uncovered_nodes(run.results):
+        sentence = _apart_from_down(places, sentence)
     reason = _reason_for_doubt(basis, is_prediction=is_prediction)
     return f"{reason} {_lower_first(sentence)}" if reason else sentence
 
 
+def _apart_from_down(places: Sequence[Place], sentence: str) -> str:
+    """Limit an answer's sentence to what is running. Nodes are not named in each answer, since the root cause does."""
+    if not all(place.node for place in places):
+        return _apart_from(places, sentence)
+    return f"Apart from the faulty {'node' if len(places) == 1 else 'nodes'}, {_lower_first(sentence)}"
+
+
 def _reason_for_doubt(basis: _Basis, *, is_prediction: bool) -> str:
     """Return a prefix for an answer's sentence, such as "Some tests did not run, but"; "" if none is needed."""
-    symptoms = [row for row in basis.violated if row.follows_from and row not in basis.essential]
-    if basis.failed or basis.violated != symptoms:
+    is_unaffected = basis.answer is Answer.YES and all(row.follows_from for row in basis.violated)
+    if basis.failed or (basis.violated and not is_unaffected):
         return "A related test failed, but"
     row = basis.worst_undecided
     if row is None:
@@ -503,7 +510,7 @@ def _notes(basis: _Basis, run: _Run) -> Iterator[str]:
     question = basis.question
     if basis.answer in (Answer.YES, Answer.PARTLY):
         yield run.evidence.get(question.name, "")
-    if basis.stated in basis.met and not run.has_failed and (nodes := _uncovered_nodes(run.results)):
+    if basis.stated in basis.met and (nodes := _uncovered_nodes(run.results)):
         yield f"not covering {name_places(nodes)}"
     if basis.stated and question.name == SURVIVAL:
         yield from _survival_scope(run.plan, run.outages)

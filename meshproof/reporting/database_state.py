@@ -44,10 +44,12 @@ class PresentState:
     @property
     def is_next_loss_fatal(self) -> bool:
         """Whether a member is down, and it is certain that the loss of one more member or region stops the database."""
-        liveness = {member.liveness for member in self.state.members}
-        if liveness != {Liveness.READY, Liveness.DEAD} or not self.state.is_next_loss_known:
+        state = self.state
+        if not _with_liveness(state, Liveness.DEAD):
             return False
-        return any(loss.is_certain and has_system_range(loss.units) for loss in self.state.losses)
+        if has_system_range(state.needs_unready):
+            return True
+        return any(loss.is_certain and has_system_range(loss.units) for loss in state.losses)
 
     @property
     def headline(self) -> str:

@@ -94,8 +94,9 @@ def test_blocked_test_pods_refute_survival_only_if_no_real_pod_is_reached(run, o
 
     report = run("node-unplugged", "NET-POL-005", enforcement=set_outcome_at_real_pods)
 
-    answers = {answer["question"]: answer["answer"] for answer in report["answers"]}
-    assert (answers["survival"] == "no") is is_refuted
+    survival = next(answer for answer in report["answers"] if answer["question"] == "survival")
+    assert survival["answer"] == "no", "a member is down"
+    assert (survival["requirement"] == "NET-POL-005") is is_refuted
 
 
 def test_a_dead_node_whose_dns_pod_stays_ready_is_the_only_cause(run):

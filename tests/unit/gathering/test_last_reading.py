@@ -53,22 +53,40 @@ def store(run, **families):
         write_facts(facts_file(run.facts, name), facts)
 
 
+NO_TABLE = Gap("", "the temporary database", "timed out", ("large_rows",), shows_fault=True)
+
+
 @pytest.mark.parametrize(
-    ("earlier", "headline", "is_named"),
+    ("login", "gaps", "failure"),
     [
-        ({"written": True}, "The database serves", False),
-        ({"written": False}, "The database has a quorum", True),
-        ({"written": False, "node": ""}, "The database serves", False),
+        ({"written": True, "read": True}, (), ""),
+        ({"written": False}, (), f"a write failed in {EAST}"),
+        ({"read": False}, (), f"a read failed in {EAST}"),
+        ({"written": False, "node": ""}, (), ""),
+        ({"written": False, "code": "42501"}, (), ""),
+        ({}, (NO_TABLE,), "a SQL statement failed"),
+        ({}, (replace(NO_TABLE, shows_fault=False),), ""),
+        ({}, (replace(NO_TABLE, parts=("nodes",)),), ""),
     ],
-    ids=["written", "the write failed", "the login failed, and works again"],
+    ids=["passed", "write", "read", "login works again", "no privilege", "table", "table refused", "read again"],
 )
-def test_a_last_reading_without_writes_does_not_hide_one_that_failed(scenario, run, earlier, headline, is_named):
+def test_a_last_reading_does_not_hide_a_failure_that_it_does_not_try_again(scenario, run, login, gaps, failure):
     last = scenario.read()
-    gateway, *others = last.database.gateways
-    store(run, database=replace(last.database, gateways=(replace(gateway, **earlier), *others)))
+    first, *others = last.database.gateways
+    store(run, database=replace(last.database, gateways=(replace(first, **login), *others), gaps=gaps))
     store_last_reading(run, lambda: last, within=TIMEOUT, cancel=Mock())
     present = scenario.present(latest_reading(run, scenario.plan))
-    assert (present.headline, f"a write failed in {gateway.region}" in present.text) == (headline, is_named)
+    assert present.headline == ("The database has a quorum" if failure else "The database serves")
+    assert failure in present.text
+
+
+@pytest.mark.parametrize(
+    ("killed", "draining", "is_fatal"), [([], [], False), ([], [1, 4], False), ([1], [], True), ([1], [4], True)]
+)
+def test_the_next_loss_is_fatal_only_with_a_dead_member(scenario, killed, draining, is_fatal):
+    scenario.kill(*killed)
+    scenario.change_pods(draining, ready=False)
+    assert scenario.present(scenario.read()).is_next_loss_fatal is is_fatal
 
 
 @pytest.mark.parametrize(

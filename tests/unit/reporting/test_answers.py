@@ -317,6 +317,14 @@ def test_an_answer_says_what_it_rests_on(name, access, untested, evidence):
         ("dns", [row("NET-DNS-005", Outcome.INCONCLUSIVE)], "Some tests had no result, but all 3 clusters"),
         ("dns", [row("NET-DNS-005", Outcome.NOT_TESTED)], "Some tests did not run, but all 3 clusters"),
         ("dns", [row("NET-DNS-001", Outcome.VIOLATED)], "A related test failed, but all 3 clusters"),
+        (
+            "dns",
+            [
+                replace(row("NET-DNS-001", Outcome.VIOLATED), follows_from=("NET-POD-002",)),
+                row("NET-DNS-005", Outcome.NOT_TESTED),
+            ],
+            "A related test failed, but all 3 clusters",
+        ),
         ("dns", [row("NET-DNS-006", Outcome.WAIVED)], "Waived: a database name"),
         (
             "survival",

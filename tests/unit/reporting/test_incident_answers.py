@@ -190,10 +190,10 @@ def test_an_absent_node_does_not_hide_that_survival_is_predicted_and_that_data_i
 @pytest.mark.parametrize(
     ("changed", "start"),
     [
-        ([], "Apart from us-east-1/n1 (unverified), all 3"),
+        ([], "Apart from the faulty node, all 3"),
         (
             [row("NET-DNS-005", Outcome.INCONCLUSIVE)],
-            "Some tests had no result, but apart from us-east-1/n1 (unverified), all 3",
+            "Some tests had no result, but apart from the faulty node, all 3",
         ),
     ],
 )
@@ -201,7 +201,9 @@ def test_an_absent_node_does_not_hide_another_gap(changed, start):
     verdict = conclude(expected="", examined=1, gaps=(), violations=[Finding(NODE, "", "", layer=Layer.AVAILABILITY)])
     check = CheckResult.of("", "NET-ADDR-013", verdict)
     down = RequirementResult(CATALOGUE.get("NET-ADDR-013"), verdict.outcome, "", (check,))
-    assert answer_questions(results(down, *changed), PLAN, blocking=["NET-ADDR-013"])[3].figure.startswith(start)
+    found = answer_questions(results(down, *changed), PLAN, blocking=["NET-ADDR-013"])[3]
+    assert found.figure.startswith(start)
+    assert "not covering us-east-1/n1" in found.notes
 
 
 @pytest.mark.parametrize(

@@ -127,11 +127,11 @@ def test_a_narrow_terminal_shows_the_same(tmp_path):
 
 
 def test_a_narrow_terminal_cuts_nothing_that_a_wide_one_shows(tmp_path):
-    compliance = finished_run(tmp_path, {"NET-ROUTE-008": "no route"}).compliance
-    warning = "long words " * 18 + "end"
-    compliance = compliance.model_copy(update={"gate": compliance.gate.model_copy(update={"warning": warning})})
+    compliance = finished_run(tmp_path, {"SEC-TLS-012": "expired"}).compliance
+    bug = "long words " * 18 + "end"
+    compliance = compliance.model_copy(update={"run": compliance.run.model_copy(update={"bugs": (bug,)})})
     for width in (80, 120):
-        assert warning in words(format_summary(compliance, "report", "", width, plain))
+        assert bug in words(format_summary(compliance, "report", "", width, plain))
 
 
 def test_an_advisory_is_not_numbered_as_a_root_cause(tmp_path):
