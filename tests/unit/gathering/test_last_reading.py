@@ -90,6 +90,17 @@ def test_the_next_loss_is_fatal_only_with_a_dead_member(scenario, killed, draini
 
 
 @pytest.mark.parametrize(
+    ("gauges", "clause"),
+    [({}, "without the members that are not ready, the database would stop"), ({"tripped": 1}, "may have stopped")],
+)
+def test_unready_members_do_not_imply_that_the_database_still_runs(scenario, gauges, clause):
+    scenario.change_pods(range(1, 10), ready=False)
+    reading = scenario.read()
+    counts = tuple(replace(count, **gauges) for count in reading.database.counts)
+    assert clause in scenario.present(replace(reading, database=replace(reading.database, counts=counts))).next_loss
+
+
+@pytest.mark.parametrize(
     ("change", "is_read"),
     [
         (lambda _: None, False),

@@ -4,6 +4,7 @@ import json
 import re
 from dataclasses import replace
 from datetime import date, timedelta
+from ipaddress import IPv4Address
 from types import SimpleNamespace
 
 import pytest
@@ -13,6 +14,7 @@ from meshproof.cli.commands.doctor import predict_answers
 from meshproof.cli.coverage import predict_coverage
 from meshproof.model.catalogue import Level, load_catalogue
 from meshproof.model.facts import Enforcement, Inventory, Mtu, PortScan, ReachabilityMatrix
+from meshproof.model.facts.inventory import ExcludedNode, Node
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import AllowedFlow, Canary, GateScope
 from meshproof.model.tier import Tier
@@ -96,6 +98,18 @@ def test_the_answer_says_whether_all_ports_were_scanned(scans, sampled):
     measured = Measured.of(Inventory((), (), ()), ReachabilityMatrix((), (), ()), Mtu(), enforcement)
     ports = answer_questions(results(), PLAN, access=(), measured=measured)[-1]
     assert ports.notes[0].endswith(f"; {sampled}")
+
+
+def test_an_excluded_node_counts_among_the_nodes():
+    nodes = tuple(Node("us-east-1", f"n{number}", IPv4Address(f"10.0.0.{number}"), True) for number in (1, 2, 3))
+    inventory = Inventory(nodes[1:], (), (), excluded_nodes=(ExcludedNode(nodes[0], "not Ready"),))
+    assert Measured.of(inventory, ReachabilityMatrix((), (), ()), Mtu(), Enforcement((), (), ())).nodes == 3
+
+
+@pytest.mark.parametrize(("reverse", "paths"), [(True, "working paths"), (False, "planned paths")])
+def test_the_mtu_is_claimed_for_working_paths_only_if_there_are_some(reverse, paths):
+    measured = Measured(pairs={("a", "b"): [False], ("b", "a"): [reverse]})
+    assert answer_questions(results(), PLAN, measured=measured)[2].figure.endswith(paths)
 
 
 def test_the_tunnel_is_claimed_only_if_it_was_verified():

@@ -3,6 +3,7 @@
 import pytest
 
 from meshproof.model.catalogue import load_catalogue
+from meshproof.model.setup import SetupStep
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.html.page import render_html
 from meshproof.reporting.loader import FinishedRun
@@ -118,6 +119,14 @@ def test_three_places_of_a_cause_are_named(tmp_path, places, expected):
     cause = compliance.root_cause.model_copy(update={"also": tuple(places[1:])})
     lines = format_summary(compliance.model_copy(update={"root_cause": cause}), "report", "", 120, plain)
     assert [line.removeprefix("  also").strip() for line in lines if line.startswith("  also")] == expected
+
+
+@pytest.mark.parametrize("is_inferred", [True, False])
+def test_a_setup_step_is_named_only_if_an_object_shows_it(tmp_path, is_inferred):
+    compliance = finished_run(tmp_path, {"SEC-TLS-012": "expired"}).compliance
+    cause = compliance.root_cause.model_copy(update={"step": SetupStep.CERTIFICATES, "is_inferred": is_inferred})
+    lines = format_summary(compliance.model_copy(update={"root_cause": cause}), "report", "", 120, plain)
+    assert ("  setup step  missing or wrong: database certificates" in lines) is not is_inferred
 
 
 def test_a_narrow_terminal_shows_the_same(tmp_path):
