@@ -6,11 +6,13 @@ import errno
 import socket
 import struct
 import time
+from functools import partial
 
 from meshproof.probes.agent.outcomes import DROPPED, INCONCLUSIVE
 from meshproof.probes.agent.postgres import PG_TLS_REQUEST, log_in
+from meshproof.probes.agent.repeats import repeat_if_cut_short
 from meshproof.probes.agent.threads import run_in_threads
-from meshproof.probes.agent.tls import connect_target, receive_within, start_tls
+from meshproof.probes.agent.tls import connect_target, is_cut_short, receive_within, start_tls
 from meshproof.probes.messages import AuthenticateRequest, Handshake, HandshakesResult, HandshakeTarget
 
 
@@ -18,24 +20,24 @@ def authenticate(operation: AuthenticateRequest, deadline: float) -> HandshakesR
     """Attempt a database login at each of `targets` with `attempt_login`; return {"targets": [result, ...]}.
 
     Attempts on one port are sequential, to stay below the server's connection limit, and stop after a connect timeout.
-    If the server accepts a connection and then stalls, all attempts on that port are repeated once, so that the
-    positive controls among the targets still run before and after the other attempts.
+    An attempt that was cut short is repeated. Once that has not helped, the port's other attempts are made only once.
     """
     results: list[Handshake] = [{"outcome": INCONCLUSIVE} for _ in operation["targets"]]
     by_port: dict[tuple[str, int], list[int]] = {}
     for index, target in enumerate(operation["targets"]):
         by_port.setdefault((target["address"], target["port"]), []).append(index)
 
-    def attempt_port(indexes: list[int], may_restart: bool = True) -> None:
-        timed_out = False
+    def attempt_port(indexes: list[int]) -> None:
+        timed_out, may_repeat = False, True
         for index in indexes:
             if timed_out:
                 results[index] = {"outcome": DROPPED, "detail": "skipped: an earlier attempt timed out"}
                 continue
-            results[index] = attempt_login(operation["targets"][index], operation["timeout"], deadline)
-            if results[index].get("stalled") and may_restart:
-                attempt_port(indexes, may_restart=False)
-                return
+            target = operation["targets"][index]
+            attempt = partial(attempt_login, target, operation["timeout"], deadline)
+            cut_short = partial(is_cut_short, target)
+            results[index] = repeat_if_cut_short(attempt, cut_short, deadline) if may_repeat else attempt()
+            may_repeat = may_repeat and not cut_short(results[index])
             timed_out = results[index]["outcome"] == DROPPED
 
     run_in_threads(attempt_port, by_port.values())

@@ -6,6 +6,7 @@ import socket
 import time
 from typing import Any
 
+from meshproof.probes.agent.repeats import repeat_if_cut_short
 from meshproof.probes.agent.sockets import BUFFER, connect
 from meshproof.probes.agent.threads import run_in_threads
 from meshproof.probes.messages import DialOutcome, DialRequest, DialResult, DialTarget
@@ -16,23 +17,33 @@ GO_HELLO_BYTES = 1500
 PROTOCOLS = ["postgresql", "http/1.1", "h2"]
 
 
-def dial(operation: DialRequest, _deadline: float) -> DialResult:
+def dial(operation: DialRequest, deadline: float) -> DialResult:
     """Time TLS handshakes with all `targets` concurrently; return {"targets": [[`attempt_dial` result, ...], ...]}.
 
     The first attempt has a large ClientHello. If it fails, a small ClientHello follows to show whether size is the
-    cause, and then both sizes again.
+    cause, and then both sizes again. The series is repeated if it ends without a TCP connection.
     """
     results: list[list[DialOutcome]] = [[] for _ in operation["targets"]]
 
     def attempt(index: int) -> None:
-        for large in (True, False, True, False):
-            result = attempt_dial(operation["targets"][index], large, operation["timeout"])
-            results[index].append(result)
-            if result["outcome"] in ("unreachable", "completed" if large else "rejected"):
-                return
+        results[index] = repeat_if_cut_short(
+            lambda: dial_series(operation["targets"][index], operation["timeout"]),
+            lambda attempts: attempts[-1]["outcome"] == "unreachable",
+            deadline,
+        )
 
     run_in_threads(attempt, range(len(results)))
     return {"targets": results}
+
+
+def dial_series(target: DialTarget, timeout: float) -> list[DialOutcome]:
+    """Alternate between a large and a small ClientHello until the large one succeeds, or size is not the cause."""
+    attempts: list[DialOutcome] = []
+    for large in (True, False, True, False):
+        attempts.append(attempt_dial(target, large, timeout))
+        if attempts[-1]["outcome"] in ("unreachable", "completed" if large else "rejected"):
+            break
+    return attempts
 
 
 def attempt_dial(target: DialTarget, large: bool, timeout: float) -> DialOutcome:

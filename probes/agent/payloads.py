@@ -8,6 +8,7 @@ import time
 from meshproof.probes.agent.flows import FLOW_TICK, TCP_CLOSE, send_segments, tcp_state
 from meshproof.probes.agent.mtu import cached_mtu, local_mtus
 from meshproof.probes.agent.netlink import RTM_GETLINK, dump, parse_link
+from meshproof.probes.agent.repeats import repeat_if_cut_short
 from meshproof.probes.agent.sockets import BUFFER
 from meshproof.probes.agent.threads import run_in_threads
 from meshproof.probes.agent.tls import CONNECT_TIMEOUT
@@ -20,24 +21,37 @@ MAX_RESPONSE = 20000  # bytes
 SIZE_STEPS = 12
 
 
-def payloads(operation: PayloadsRequest, _deadline: float) -> PayloadsResult:
+def payloads(operation: PayloadsRequest, deadline: float) -> PayloadsResult:
     """Exchange full-size TCP segments with all `targets` concurrently, with `timeout` for each wait.
 
     If an exchange stalls, up to three more follow: with a small MSS as the positive control, at full size, and with a
-    small MSS again. Returns {"targets": [[`exchange_payload` result, ...], ...]}.
+    small MSS again. A series that was cut short is repeated, and only the last one counts.
+    Returns {"targets": [[`exchange_payload` result, ...], ...]}.
     """
     results: list[list[PayloadOutcome]] = [[] for _ in operation["targets"]]
 
     def attempt(index: int) -> None:
-        target = operation["targets"][index]
-        attempts = results[index]
-        for mss in (0, CONTROL_MSS, 0, CONTROL_MSS):
-            attempts.append(exchange_payload(target, mss, operation["timeout"]))
-            if attempts[-1]["outcome"] != ("answered" if mss else "stalled"):
-                return
+        target, timeout = operation["targets"][index], operation["timeout"]
+        results[index] = repeat_if_cut_short(lambda: exchange_series(target, timeout), is_series_cut_short, deadline)
 
     run_in_threads(attempt, range(len(results)))
     return {"targets": results}
+
+
+def exchange_series(target: PayloadTarget, timeout: float) -> list[PayloadOutcome]:
+    """Alternate between the full and the small MSS for as long as only the full one stalls."""
+    attempts: list[PayloadOutcome] = []
+    for mss in (0, CONTROL_MSS, 0, CONTROL_MSS):
+        attempts.append(exchange_payload(target, mss, timeout))
+        if attempts[-1]["outcome"] != ("answered" if mss else "stalled"):
+            break
+    return attempts
+
+
+def is_series_cut_short(attempts: list[PayloadOutcome]) -> bool:
+    """Return whether the last exchange timed out, or was closed before a full-size segment was acknowledged."""
+    last = attempts[-1]
+    return last["acked"] < last["mss"] if last["outcome"] == "answered" else last["outcome"] != "refused"
 
 
 def exchange_payload(target: PayloadTarget, mss: int, timeout: float) -> PayloadOutcome:

@@ -9,11 +9,14 @@ import time
 from typing import IO, Any
 
 from meshproof.probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, classify_errno
+from meshproof.probes.agent.repeats import repeat_if_cut_short
 from meshproof.probes.agent.sockets import connect
 from meshproof.probes.agent.threads import run_in_threads
 from meshproof.probes.messages import Handshake, HandshakesResult, HandshakeTarget, TlsRequest
 
 CONNECT_TIMEOUT = 3.0  # seconds; allows for a SYN retransmission, and the kernel of a busy server still replies
+
+BUSY_SQLSTATES = ("53", "57P03")  # insufficient resources, such as too many connections; cannot connect now
 
 TLS_CERTIFICATE = 11  # type of the handshake message (RFC 5246, 7.4.2; RFC 8446, 4.4.2)
 
@@ -24,10 +27,27 @@ def tls(operation: TlsRequest, deadline: float) -> HandshakesResult:
 
     def attempt(index: int) -> None:
         target = operation["targets"][index]
-        results[index] = handshake(target, operation["timeout"], operation["alert_timeout"], deadline)
+        results[index] = repeat_if_cut_short(
+            lambda: handshake(target, operation["timeout"], operation["alert_timeout"], deadline),
+            lambda result: result["outcome"] == OPEN and is_cut_short(target, result),
+            deadline,
+        )
 
     run_in_threads(attempt, range(len(results)))
     return {"targets": results}
+
+
+def is_cut_short(target: HandshakeTarget, result: Handshake) -> bool:
+    """Return whether a handshake or login ended without the server's decision, as it can if the server is busy.
+
+    To close a connection that uses no TLS, or after the TLS handshake, is an ordinary way to reject a client.
+    """
+    if result["outcome"] != OPEN:
+        return result["outcome"] == DROPPED
+    if result.get("stalled") or result.get("code", "").startswith(BUSY_SQLSTATES):
+        return True
+    is_decided = result.get("secured") or "alert" in result or "verify_error" in result or result.get("declined") == "N"
+    return not (target.get("plain") or is_decided)
 
 
 def connect_target(target: HandshakeTarget, timeout: float) -> tuple[socket.socket | None, Handshake]:

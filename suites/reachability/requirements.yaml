@@ -424,8 +424,8 @@ requirements:
         An annotation that limits a database pod's bandwidth, packet rate or connections is an advisory.
       inconclusive: >-
         A port does not respond to a whole region or to the control, or closes the connection before it has acknowledged
-        a full-size segment; a TLS handshake or a second measurement of the RTT did not complete; or an agent failed. A
-        port that closes because it has no TLS is not tested.
+        a full-size segment, also when it is tried again; a TLS handshake or a second measurement of the RTT did not
+        complete; or an agent failed. A port that closes because it has no TLS is not tested.
     next_check: >-
       Look for a filter, a policer or an MTU for the database's port or pod there (`nft list ruleset`, `tc filter
       show`).

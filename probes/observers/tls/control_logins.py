@@ -4,6 +4,7 @@ The runner makes these connections through a tunnel, because whoever may exec in
 there. TLS ends at the runner, so the pod relays only encrypted bytes.
 """
 
+import math
 import socket
 import ssl
 import time
@@ -17,6 +18,8 @@ from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import COCKROACHDB, DatabasePort, Login, LoginKind
 from meshproof.model.fleet import DatabaseAccess
 from meshproof.model.plan import DatabasePlan
+from meshproof.probes.agent.repeats import repeat_if_cut_short
+from meshproof.probes.agent.tls import BUSY_SQLSTATES
 from meshproof.probes.database.interface import DatabaseError, Dialer
 from meshproof.probes.observers.database_pods import MemberPod
 from meshproof.probes.observers.tls.certificates import HTTP2_PREFACE, HTTP2_SETTINGS
@@ -65,16 +68,23 @@ class ControlClient:
 
     def _attempt(self, route: Route, port: DatabasePort) -> Login:
         source, member = route
-        accepted, detail = True, "logged in"
-        try:
-            if port is DatabasePort.SQL:
-                self._open_session(source, member).close()
-            else:
-                self._start_http2(source, member)
-        except (DatabaseError, OSError) as error:
-            # Of a connection that failed in the pod, the runner sees only that the tunnel closed it.
-            number = self.plan.sql_port if port is DatabasePort.SQL else self.plan.rpc_port
-            accepted, detail = False, self.dialer.last_error(source, str(member.address), number) or str(error)
+        number = self.plan.sql_port if port is DatabasePort.SQL else self.plan.rpc_port
+
+        def connect() -> tuple[str, bool]:
+            """Return the failure or "", and whether a busy server may have caused it."""
+            try:
+                if port is DatabasePort.SQL:
+                    self._open_session(source, member).close()
+                else:
+                    self._start_http2(source, member)
+            except (DatabaseError, OSError) as error:
+                # Of a connection that failed in the pod, the runner sees only that the tunnel closed it.
+                in_pod = self.dialer.last_error(source, str(member.address), number)
+                return in_pod or str(error) or repr(error), "reset" in in_pod if in_pod else not _is_rejection(error)
+            return "", False
+
+        failure, _ = repeat_if_cut_short(connect, lambda result: result[1], math.inf)
+        accepted, detail = not failure, failure or "logged in"
         return Login(source, member.region, member.name, port, LoginKind.AUTHORIZED, self.access.user, accepted, detail)
 
     def _open_session(self, source: str, member: MemberPod) -> SqlSession:
@@ -100,3 +110,10 @@ class ControlClient:
             secured.sendall(HTTP2_PREFACE)
             if secured.recv(64)[3:4] != bytes([HTTP2_SETTINGS]):
                 raise ConnectionError("no HTTP/2 response")
+
+
+def _is_rejection(error: DatabaseError | OSError) -> bool:
+    """Return whether the server decided against a login, by an SQLSTATE or a TLS alert."""
+    if isinstance(error, DatabaseError):
+        return bool(error.code) and not error.code.startswith(BUSY_SQLSTATES)
+    return isinstance(error, ssl.SSLError) and "ALERT" in str(error)

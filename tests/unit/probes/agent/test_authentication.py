@@ -3,7 +3,6 @@
 import base64
 import socket
 import ssl
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -162,24 +161,6 @@ def test_sends_request_after_handshake(pod, serve):
     request = base64.b64encode(b"\0\0\0\x08\0\x03\0\0").decode()
     result = authenticate(pod, serve(server_context(NODE)).port, request=request)
     assert base64.b64decode(result["response"]).startswith(b"R")
-
-
-@pytest.mark.parametrize(
-    ("replies", "declined"), [([b"1", None, b"2", b"3"], ["2", "3"]), ([None, None, b"1"], [None, "1"])]
-)
-def test_attempts_start_again_once_after_a_stall(pod, replies, declined):
-    def answer():
-        for reply in replies:
-            with server.accept()[0] as connection:
-                connection.recv(8)
-                connection.sendall(reply) if reply else connection.recv(1)  # returns when the agent gives up
-
-    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as pool:
-        server.settimeout(30)
-        pool.submit(answer)
-        target = {"address": "127.0.0.1", "port": server.getsockname()[1], "name": "db.east", "upgrade": True}
-        results = pod.run({"op": "authenticate", "timeout": 2.0, "targets": [target] * 2}).operations[0]["targets"]
-    assert [result.get("declined") for result in results] == declined
 
 
 def test_skips_port_after_timeout(pod, secure):

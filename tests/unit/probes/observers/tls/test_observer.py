@@ -240,7 +240,9 @@ def test_inter_node_control_presents_the_certificate_on_the_rpc_port(monkeypatch
     context.load_cert_chain(tmp_path / "node")
 
     def serve():
-        with suppress(OSError), context.wrap_socket(listener.accept()[0], server_side=True) as client:
+        connection, _ = listener.accept()
+        listener.close()  # a rejection can arrive as a reset, and the repeat must not wait for an answer
+        with suppress(OSError), context.wrap_socket(connection, server_side=True) as client:
             client.recv(64)
             client.sendall(bytes([0, 0, 0, 4, 0, 0, 0, 0, 0]))
 
