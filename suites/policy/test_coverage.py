@@ -8,7 +8,10 @@ from dataclasses import dataclass, replace
 from meshproof import ClusterRef, PodRef, RegionRef, requirement
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.calico.network_sets import admitted_sets
+from meshproof.analysis.policy.conformance.closed_world import evaluate_undeclared_flows
+from meshproof.analysis.policy.conformance.deciders import policy_setting
 from meshproof.analysis.policy.conformance.observed import database_endpoints, database_pods, intent_of
+from meshproof.analysis.policy.conformance.required import required_connections
 from meshproof.analysis.policy.decide import unmodelled_policies
 from meshproof.analysis.policy.model import (
     Direction,
@@ -18,6 +21,7 @@ from meshproof.analysis.policy.model import (
     PolicySnapshot,
 )
 from meshproof.analysis.policy.read import ApiObject, snapshot_from, snapshot_of
+from meshproof.analysis.policy.scope import SUBJECT_FIELDS, misdirected_policies, regionless_name
 from meshproof.analysis.policy.selection import selected_directions
 from meshproof.analysis.policy.sets import address_number, dual_stack_set
 from meshproof.analysis.policy.undeclared.allowed import find_validation_error
@@ -105,46 +109,82 @@ class _DatabaseSelection:
                 gaps=[Finding(ClusterRef(region), "policies of modelled kinds", f"{unmodelled[0]} may apply")]
             )
         uncovered = format_list(direction.value for direction in missing)
+        is_absent = not local and not self.snapshot.ignored and not self._may_be_omitted(region)
         violation = Finding(
             ClusterRef(region),
             f"{_directions(self.plan)} policy that selects the database pods of {region}",
-            self._describe_mismatch(local, pod)
-            or f"none of {len(local)} policies selects the database pod {pod.name} for {uncovered}",
-            cause="policies are not replicated between clusters" if not local and not self.snapshot.ignored else None,
-            setting=self._staged_policy(pod, missing),
+            self._describe_mismatch(local, pod) or f"no policy selects the database pod {pod.name} for {uncovered}",
+            cause="policies are not replicated between clusters" if is_absent else None,
+            setting=self._staged_policy(pod, missing) or self._wrong_subject(pod),
             refutes=None if Direction.INGRESS in missing else (),
         )
         if violation.setting:
             return Findings(violations=[violation])
         return Findings(violations=[self._with_policy_step(pod, violation)])
 
+    def _wrong_subject(self, pod: Endpoint) -> Setting | None:
+        """Return the selector of a policy that is meant for the pod but misses it, unless the pod is mislabelled."""
+        if not intent_of(self.plan).labels(DATABASE, pod.cluster).items() <= pod.labels.items():
+            return None
+        misdirected = misdirected_policies(self.plan, self.policies, self.snapshot)
+        for policy in _enforced_policies(self.snapshot, pod.cluster):
+            if policy in misdirected and (subject := _subject_fields(policy)):
+                (path, value), *others = subject
+                effect = " and ".join([f"is {value}", *(f"{other} is {text}" for other, text in others)])
+                return policy_setting(policy, path, effect=f"{effect}, which matches no database pod", is_root=True)
+        return None
+
     def _with_policy_step(self, pod: Endpoint, violation: Finding) -> Finding:
         """Return a missing-policy violation with `SetupStep.POLICY` as the setup step to correct.
 
-        It also gets a fix if the cluster has none of the policies that select the database in other regions. Otherwise
-        the step is marked as inferred, because the policy may exist and the pod's labels may be wrong.
+        It also gets a fix if the cluster is known to have none of the policies that select the database in other
+        regions. Otherwise the step is marked as inferred, because the policy may exist and the pod's labels be wrong.
         """
         region = pod.cluster
         elsewhere = self._selecting_policies_elsewhere(region)
-        names = {name for name, _ in elsewhere}
-        local = {policy.name for policy in self.snapshot.policies if policy.cluster == region}
-        if not (names and names.isdisjoint(local)):
+        local = {regionless_name(policy) for policy in self.snapshot.policies if policy.cluster == region}
+        if not elsewhere or not local.isdisjoint(map(regionless_name, elsewhere)) or self._may_be_omitted(region):
             return replace(violation, correction=Correction(SetupStep.POLICY, is_inferred=True))
-        policy = f"{_directions(self.plan)} policy that selects the database pods in {pod.namespace}"
-        missing, regions = format_list(sorted(names)), format_list(sorted({other for _, other in elsewhere}))
-        fix = Fix(FixKind.MISSING_POLICY, f"In {region}, apply {policy}, like {missing} in {regions}.")
-        observed = f"{missing} not found; {violation.observed}"
+        wanted = f"{_directions(self.plan)} policy that selects the database pods in {pod.namespace}"
+        fix = Fix(FixKind.MISSING_POLICY, f"In {region}, apply {wanted}, {self._model(elsewhere)}.")
+        where = f" in the namespace {pod.namespace}" if any(policy.namespace for policy in elsewhere) else ""
+        missing = format_list(sorted({policy.name.replace(policy.cluster, region) for policy in elsewhere}))
+        observed = f"{missing} not found{where}; {violation.observed}"
         return replace(violation, observed=observed, advice=fix, correction=Correction(SetupStep.POLICY))
 
-    def _selecting_policies_elsewhere(self, region: str) -> set[tuple[str, str]]:
-        """Return (name, region) of the policies that select the first database pod of each other region."""
+    def _may_be_omitted(self, region: str) -> bool:
+        return any(scope.may_omit_database_policy for scope in self.policies.scopes if scope.region == region)
+
+    def _model(self, elsewhere: Sequence[Policy]) -> str:
+        """Say what a new policy must allow: the same as those of `elsewhere` that agree with the environment file."""
+        differing = self._regions_that_differ_from_file()
+        models = [policy for policy in elsewhere if policy.cluster not in differing]
+        if not models:
+            return "and allows only DNS and the flows in `policy.allow` of the environment file"
+        names, regions = sorted({policy.name for policy in models}), sorted({policy.cluster for policy in models})
+        return f"like {format_list(names)} in {format_list(regions)}"
+
+    def _regions_that_differ_from_file(self) -> set[str]:
+        """Return the regions whose policies may allow more or less than `policy.allow`."""
+        undeclared = evaluate_undeclared_flows(self.policies, self.plan, frozenset())[1]
+        required = required_connections(self.policies, self.plan)
+        denied = (*required.denied_from_database(), *required.denied_to_database(), *required.denied_to_dns())
         return {
-            (policy.name, other.name)
+            *(gap.region for gap in self.policies.gaps_in("objects", "endpoints", "namespaces")),
+            *(excess.pod.cluster for excess in undeclared.excess),
+            *(part.cluster for part in undeclared.unknown),
+            *(end.region for connection in denied for end in (connection.source, connection.target)),
+        }
+
+    def _selecting_policies_elsewhere(self, region: str) -> list[Policy]:
+        """Return the policies that select the first database pod of each other region."""
+        return [
+            policy
             for other in self.plan.others(region)
             for peer in database_endpoints(self.plan, self.policies, other.name)[:1]
             for policy in _enforced_policies(self.snapshot, other.name)
             if selected_directions(self.snapshot, policy, peer)
-        }
+        ]
 
     def _staged_policy(self, pod: Endpoint, missing: list[Direction]) -> Setting | None:
         """Return the `kind` setting of a staged Calico policy that, if enforced, would select the pod; None if none.
@@ -176,7 +216,9 @@ class _DatabaseSelection:
             if ignored.cluster == pod.cluster
         ]:
             return f"no enforced policy selects the database pods; not enforced: {format_list(ignored, limit=3)}"
-        if not local:
+        if not local and not any(
+            scope.omitted_objects for scope in self.policies.scopes if scope.region == pod.cluster
+        ):
             return "the cluster has no enforced policy"
         unused = [policy for policy in local if not selected_directions(self.snapshot, policy, pod)]
         return format_list(sorted(set(self._misplaced_policies(unused, pod.cluster))))
@@ -191,6 +233,17 @@ class _DatabaseSelection:
 
 def _enforced_policies(snapshot: PolicySnapshot, region: str) -> list[Policy]:
     return [policy for policy in snapshot.policies if policy.cluster == region and policy.kind not in STAGED]
+
+
+def _subject_fields(policy: Policy) -> list[tuple[str, str]]:
+    """Return (path, value) of the fields by which a policy selects its pods."""
+    prefix = "spec" if len(policy.specs) == 1 else "specs[*]"
+    return [
+        (f"{prefix}.{field}", f"`{value if isinstance(value, str) else json.dumps(value)}`")
+        for spec in policy.specs
+        for field in (*SUBJECT_FIELDS, "namespaceSelector", "serviceAccountSelector")
+        if (value := spec.get(field))
+    ]
 
 
 def _directions(plan: Plan) -> str:

@@ -16,6 +16,7 @@ from meshproof.model.subjects import NodeRef
 from meshproof.model.verdict import Outcome
 
 ABSENT = "absent"
+OUT_OF_SCOPE = "absent, or selects no pod of the mesh"
 DECIDED = (Outcome.MET, Outcome.WAIVED, Outcome.VIOLATED)
 
 RTT_NOISE_S, RTT_NOISE_RATIO = 0.002, 0.2
@@ -152,7 +153,13 @@ def _differences(
                 old, new = old_values[key], new_values[key]
                 unknown = (old < new and _in_gap(key, earlier)) or (new < old and _in_gap(key, later))
                 if old != new and not unknown and (not key.optional or (old and new)):
-                    yield key, old, new
+                    yield key, old or _if_omitted(key, earlier), new or _if_omitted(key, later)
+
+
+def _if_omitted(key: Key, family: facts.FactFamily) -> set[str]:
+    """Return the values of a setting that the facts lack: none, unless it is a policy that they may have omitted."""
+    scopes = family.scopes if isinstance(family, facts.Policies) and key.part == "objects" else ()
+    return {OUT_OF_SCOPE} if any(scope.omitted_objects for scope in scopes if scope.region == key.region) else set()
 
 
 def _are_comparable(family: str, earlier: Any, later: Any) -> bool:

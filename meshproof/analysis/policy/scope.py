@@ -1,8 +1,9 @@
 """Reduce the policy facts to the objects that can affect a declared role, a declared flow or the mesh.
 
 A *subject* is a pod of a role, an end of a flow, a probe pod, or a pod of DNS or the CNI. A policy decides only the
-traffic of the pods that it selects, so one that can select no subject is omitted, whatever its rules are. Of the other
-pods, one is kept for each combination of the remaining selectors that they match.
+traffic of the pods that it selects, so one that can select no subject is omitted, unless it is meant for one: a
+mistyped selector does not make a policy absent. Of the other pods, one is kept for each combination of the remaining
+selectors that they match.
 
 Omitting a pod hides no undeclared flow: its address then counts as free, and the search covers any pod that could
 get a free address.
@@ -16,11 +17,12 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import product
 
+from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.calico.cluster_view import ClusterView
 from meshproof.analysis.policy.calico.dead_rules import policy_clusters
 from meshproof.analysis.policy.cilium import CiliumEngine
 from meshproof.analysis.policy.cluster_dns import DNS_LABEL, DNS_PORT
-from meshproof.analysis.policy.conformance.observed import database_pods, intent_of, planned_pod
+from meshproof.analysis.policy.conformance.observed import database_endpoints, database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.identity import Identities
 from meshproof.analysis.policy.kubernetes import KubernetesEngine
 from meshproof.analysis.policy.model import Endpoint, EndpointKind, Engine, Policy, PolicySnapshot
@@ -46,7 +48,7 @@ type Labels = Mapping[str, str]
 type Matcher = Callable[[Labels], bool]
 
 _NETWORK_SETS = ("NetworkSet", "GlobalNetworkSet")
-_SUBJECT_FIELDS = ("selector", "podSelector", "endpointSelector", "subject")
+SUBJECT_FIELDS = ("selector", "podSelector", "endpointSelector", "subject")
 _WORD = re.compile(r"[\w.-]+")
 
 
@@ -157,12 +159,47 @@ def _applicable_objects(facts: Policies, fleet: Fleet, planned: Sequence[Endpoin
     for host in snapshot.host_endpoints:
         subjects[host.cluster].append(host.labels)
     applies: dict[Hashable, bool] = {}
+    misdirected = misdirected_policies(fleet.plan, facts, snapshot)
     for spec in _selectors(snapshot):
         policy = spec.policy
         key = policy.cluster, policy.kind, policy.namespace, policy.name
         selects = any(map(spec.subject, subjects[policy.cluster]))
-        applies[key] = applies.get(key, False) or selects or _is_meant_for_subjects(policy, fleet)
+        is_meant = policy in misdirected or _is_meant_for_subjects(policy, fleet)
+        applies[key] = applies.get(key, False) or selects or is_meant
     return tuple(policy for policy in facts.objects if applies.get(_policy_key(policy), True))
+
+
+def misdirected_policies(plan: Plan, facts: Policies, snapshot: PolicySnapshot) -> list[Policy]:
+    """Return the policies that are meant for a region's database pods, but whose subject matches none of them.
+
+    Such a policy is cluster-wide or in the database's namespace. It is the counterpart of one that selects the database
+    in another region, by its name, or its ingress rules name the database's label and SQL port.
+    """
+    if not (plan.database or plan.protects_database):
+        return []
+    pods = {region.name: database_endpoints(plan, facts, region.name) for region in plan.regions}
+    labels = {region: [_labels(snapshot, pod) for pod in members] for region, members in pods.items()}
+    places = {(region, namespace) for region, members in pods.items() for namespace in ("", members[0].namespace)}
+    specs = [spec for spec in _selectors(snapshot) if (spec.policy.cluster, spec.policy.namespace) in places]
+    selecting = [spec.policy for spec in specs if any(map(spec.subject, labels[spec.policy.cluster]))]
+    names = grouped((regionless_name(policy), policy.cluster) for policy in selecting)
+    others = _one_per((spec.policy for spec in specs if spec.policy not in selecting), id)
+    return [
+        policy
+        for policy in others
+        if set(names.get(regionless_name(policy), ())) - {policy.cluster} or _admits_members(policy, plan)
+    ]
+
+
+def regionless_name(policy: Policy) -> str:
+    """Return the name that a policy shares with its counterparts, whose names may each have their own region."""
+    return policy.name.replace(policy.cluster, "*")
+
+
+def _admits_members(policy: Policy, plan: Plan) -> bool:
+    words = set(_WORD.findall(json.dumps([spec.get("ingress") for spec in policy.specs])))
+    values = {role.value for role in declared_roles(plan) if role.name == DATABASE}
+    return str(database_of(plan).sql_port) in words and not values.isdisjoint(words)
 
 
 def _policy_key(item: PolicyObject) -> Hashable:
@@ -172,7 +209,7 @@ def _policy_key(item: PolicyObject) -> Hashable:
 def _is_meant_for_subjects(policy: Policy, fleet: Fleet) -> bool:
     """Return whether a policy seems meant for test pods, nodes or a role's pods, even if it selects none by mistake."""
     intent = intent_of(fleet.plan)
-    text = json.dumps([spec.get(field) for spec in policy.specs for field in _SUBJECT_FIELDS])
+    text = json.dumps([spec.get(field) for spec in policy.specs for field in SUBJECT_FIELDS])
     words = set(_WORD.findall(text))
     return (
         policy.namespace in _test_namespaces(fleet)
@@ -296,8 +333,9 @@ def _without_unused(facts: Policies, namespaces: set[tuple[str, str]]) -> Polici
 def _scopes(read: Policies, kept: Policies, namespaces: set[tuple[str, str]]) -> Iterator[PolicyScope]:
     objects = Counter(policy.region for policy in read.objects) - Counter(policy.region for policy in kept.objects)
     objects.update({scope.region: scope.omitted_objects for scope in read.scopes})
+    incomplete = {scope.region for scope in read.scopes if scope.may_omit_database_policy}
     for region, names in grouped(sorted(namespaces)).items():
-        yield PolicyScope(region, tuple(names), omitted_objects=objects[region])
+        yield PolicyScope(region, tuple(names), objects[region], keeps_counterparts=region not in incomplete)
 
 
 def _widened_gaps(policies: Policies, scopes: Iterable[PolicyScope]) -> Iterator[Gap]:

@@ -160,11 +160,18 @@ class PolicyScope:
     Attributes:
         namespaces: the namespaces whose policies were examined.
         omitted_objects: the number of other teams' policies and network sets.
+        keeps_counterparts: whether a database policy that selects no pod was kept. If not, it may be among the omitted.
     """
 
     region: str
     namespaces: tuple[str, ...]
     omitted_objects: int = 0
+    keeps_counterparts: bool = False
+
+    @property
+    def may_omit_database_policy(self) -> bool:
+        """Whether a policy for the database can exist although the facts lack it."""
+        return self.omitted_objects > 0 and not self.keeps_counterparts
 
 
 @dataclass(frozen=True)

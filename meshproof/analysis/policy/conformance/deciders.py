@@ -56,7 +56,7 @@ def denying_policy(snapshot: PolicySnapshot, denial: Denial, traffic: str) -> Se
     if policy is None:
         return None
     path = f"spec.{section}" if len(policy.specs) == 1 else f"specs[*].{section}"
-    return _policy_setting(policy, path, effect=f"does not allow {traffic}; {consequence}", is_root=True)
+    return policy_setting(policy, path, effect=f"does not allow {traffic}; {consequence}", is_root=True)
 
 
 def allowing_rule(snapshot: PolicySnapshot, cluster: str, rule: str) -> Setting | None:
@@ -91,10 +91,11 @@ def _rule_setting(policy: Policy, rule: str, *, effect: str, is_root: bool) -> S
     *specs, section, index = rule.removeprefix(f"{policy.path}/").split("/")
     # The number of a Cilium policy's entry in `specs` also counts its `spec`, if it has one.
     spec = "specs[*]" if specs else "spec"
-    return _policy_setting(policy, f"{spec}.{section}[{index}]", effect=effect, is_root=is_root)
+    return policy_setting(policy, f"{spec}.{section}[{index}]", effect=effect, is_root=is_root)
 
 
-def _policy_setting(policy: Policy, path: str, *, effect: str, is_root: bool) -> Setting:
+def policy_setting(policy: Policy, path: str, *, effect: str, is_root: bool) -> Setting:
+    """Return the field `path` of a policy of any kind as a finding's cause."""
     types = [api_type for api_type, kind in POLICY_KINDS.items() if kind is policy.kind]
     return Setting(
         policy.cluster,

@@ -391,7 +391,8 @@ def test_unmatched_selector_with_unread_pods_is_inconclusive():
 @pytest.mark.parametrize("local", [(), (policy_object(EAST, policy_spec(WEST)),)])
 def test_only_a_cluster_without_any_policy_is_said_to_lack_a_copy(local):
     objects = (*local, *(item for item in policies().objects if not in_east(item)))
-    assert bool(test_every_cluster_has_its_policy(PLAN, replace(policies(), objects=objects)).cause) == (not local)
+    cause = test_every_cluster_has_its_policy(PLAN, replace(policies(), objects=objects)).cause
+    assert ("not replicated" in (cause or "")) == (not local)
 
 
 @pytest.mark.parametrize(("direction", "allowed"), [(Direction.EGRESS, True), (Direction.INGRESS, False)])

@@ -1,0 +1,157 @@
+"""A policy whose subject misses the database exists: it is named with its selector, and is never "not found"."""
+
+import json
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from meshproof.analysis.drift.compare import OUT_OF_SCOPE, Snapshot, compare
+from meshproof.analysis.policy.scope import restrict_policies
+from meshproof.model.facts import Policies, PolicyObject
+from meshproof.model.fleet import Fleet
+from meshproof.provision.addons.policy import kubernetes_policy, policies
+from meshproof.storage.facts import read_facts, write_facts
+from meshproof.suites.policy import test_coverage as coverage
+from tests.cases.replays import replay_in_process
+from tests.paths import ROOT
+
+TYPO = Path(__file__).with_name("subject-selector-typo")
+HEALTHY = {cni: ROOT / f"tests/cases/real_faults/{cni}-probes-healthy" for cni in ("calico", "cilium")}
+NAME = "database-isolation"
+
+
+def read(recording):
+    return read_facts(recording / "fleet.json", Fleet), read_facts(recording / "facts/policies.json.gz", Policies)
+
+
+def as_object(region, manifest):
+    metadata = manifest["metadata"]
+    kind, version, namespace = manifest["kind"], manifest["apiVersion"], metadata.get("namespace", "")
+    return PolicyObject(region, kind, version, namespace, metadata["name"], json.dumps(manifest))
+
+
+def mistype(manifest, field):
+    manifest["spec"][field] = json.loads(json.dumps(manifest["spec"][field]).replace("cockroachdb", "cockroachbd"))
+
+
+class Mesh:
+    """A healthy recording whose database policies are the add-on's, by region in `manifests`."""
+
+    def __init__(self, cni, kubernetes=False):
+        self.fleet, self.facts = read(HEALTHY[cni])
+        plan = self.fleet.plan
+        self.manifests = {
+            region.name: kubernetes_policy(plan, plan.policy, region) if kubernetes else policies(plan, region)[0]
+            for region in plan.regions
+        }
+        self.first, self.second, self.third = self.manifests
+
+    def gathered(self, *added):
+        kept = (policy for policy in self.facts.objects if policy.name != NAME)
+        objects = (*kept, *(as_object(*entry) for entry in (*self.manifests.items(), *added)))
+        return restrict_policies(replace(self.facts, objects=objects, scopes=()), self.fleet)
+
+    def findings(self, *added):
+        return coverage.test_every_cluster_has_its_policy(self.fleet.plan, self.gathered(*added)).findings
+
+
+def other_team(name="other-team"):
+    spec = {"selector": "team == 'shop'", "ingress": [{"action": "Allow", "destination": {"ports": [26257]}}]}
+    metadata = {"name": name}
+    return {"apiVersion": "projectcalico.org/v3", "kind": "GlobalNetworkPolicy", "metadata": metadata, "spec": spec}
+
+
+def test_the_screen_names_the_policy_and_its_selector(tmp_path):
+    folder = shutil.copytree(TYPO, tmp_path / "run", ignore=shutil.ignore_patterns("manifest.json"))
+    fleet, facts = read(folder)
+    (manifest,) = policies(fleet.plan, fleet.plan.region("us-west-1"))
+    mistype(manifest, "selector")
+    unfiltered = replace(facts, objects=(*facts.objects, as_object("us-west-1", manifest)), scopes=())
+    write_facts(folder / "facts/policies.json.gz", restrict_policies(unfiltered, fleet))
+
+    report = replay_in_process(folder, tmp_path / "reports")
+
+    screen = " ".join(" ".join(report["screen"]).split())
+    assert f'GlobalNetworkPolicy {NAME} in us-west-1: spec.selector is `app == "cockroachbd" &&' in screen
+    assert "not found" not in screen
+    assert (report["root_cause"]["fix"], report["other_causes"]) == (None, [])
+
+
+def test_a_recording_that_may_have_omitted_the_policy_does_not_call_it_missing():
+    fleet, facts = read(TYPO)
+
+    for stored in (facts, restrict_policies(facts, fleet)):
+        (finding,) = coverage.test_every_cluster_has_its_policy(fleet.plan, stored).findings
+
+        assert finding.observed == "no policy selects the database pod cockroachdb-0 for ingress and egress"
+        assert (finding.advice, finding.cause, finding.correction.is_inferred) == (None, None, True)
+
+
+def test_drift_does_not_call_an_omitted_policy_absent():
+    mesh, (fleet, facts) = Mesh("calico"), read(TYPO)
+    before, after = (Snapshot("run", {}, fleet.plan, {"policies": each}, {}) for each in (mesh.facts, facts))
+
+    changes = [change for change in compare(before, after).changes if NAME in change.subject]
+
+    assert [change.after for change in changes if "us-west-1" in str(change.subject)] == [OUT_OF_SCOPE]
+
+
+@pytest.mark.parametrize("everywhere", [False, True])
+@pytest.mark.parametrize(
+    ("cni", "field"),
+    [("calico", "selector"), ("calico", "podSelector"), ("cilium", "endpointSelector"), ("cilium", "podSelector")],
+)
+def test_every_kind_of_policy_is_named(cni, field, everywhere):
+    mesh = Mesh(cni, kubernetes=field == "podSelector")
+    regions = list(mesh.manifests) if everywhere else [mesh.third]
+    for region in regions:
+        mistype(mesh.manifests[region], field)
+
+    findings = mesh.findings()
+
+    assert [(each.setting.region, each.setting.name, each.setting.path) for each in findings] == [
+        (region, NAME, f"spec.{field}") for region in regions
+    ]
+    assert all("cockroachbd" in each.cause and each.advice is None for each in findings)
+
+
+def test_a_counterpart_is_known_by_its_name_alone():
+    mesh = Mesh("calico")
+    for region, manifest in mesh.manifests.items():
+        manifest["metadata"]["name"] = f"crdb-{region}"
+    mesh.manifests[mesh.third]["spec"] = {"selector": "app == 'other'", "types": ["Ingress", "Egress"]}
+
+    assert [finding.setting.name for finding in mesh.findings()] == [f"crdb-{mesh.third}"]
+
+
+def test_a_missing_policy_gets_its_fix_among_those_of_other_teams():
+    mesh = Mesh("calico")
+    del mesh.manifests[mesh.third]
+    others = [(region, other_team()) for region in (mesh.first, mesh.third)]
+
+    (finding,) = mesh.findings(*others)
+
+    assert finding.observed.startswith(f"{NAME} not found")
+    assert finding.advice.text.endswith(f"like {NAME} in {mesh.first} and {mesh.second}.")
+    assert mesh.gathered(*others).objects == mesh.gathered().objects
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        lambda rules: rules[-1]["destination"]["ports"].append(22),
+        lambda rules: rules[0]["destination"]["ports"].pop(),
+    ],
+    ids=["allows more", "allows less"],
+)
+def test_a_policy_that_differs_from_the_file_is_no_model(edit):
+    mesh = Mesh("calico")
+    del mesh.manifests[mesh.third]
+    edit(mesh.manifests[mesh.first]["spec"]["ingress"])
+
+    (finding,) = mesh.findings()
+
+    assert mesh.first not in finding.advice.text
+    assert finding.advice.text.endswith((f"like {NAME} in {mesh.second}.", "of the environment file."))
