@@ -8,9 +8,9 @@ from meshproof import NodeRef, ObjectRef, PathRef, PodRef, RegionRef, Subject, r
 from meshproof.analysis.cni_state import unread_interfaces
 from meshproof.analysis.formation.refusals import explain_rejection
 from meshproof.analysis.reachability.integrity import corruption_finding, describe_compared
+from meshproof.analysis.routing.pools import describe_tunnel, own_pools, planned_tunnel, tunnel_of, tunnel_setting
 from meshproof.analysis.underlay.tunnel_port import differing_settings
 from meshproof.model.advice import NextCheck
-from meshproof.model.cidr import overlaps
 from meshproof.model.facts import (
     Addressing,
     AddressPool,
@@ -306,7 +306,7 @@ def test_encapsulation_is_consistent(
     if components.configured_only and plan.cni is Cni.NATIVE:
         return skips.NEEDS_NODE_INTERFACES
     nodes = _observed_datapaths(plan, components)
-    pools = _local_pools(plan, addressing)
+    pools = own_pools(plan, addressing)
     encapsulation = plan.encapsulation.value
     seen = {datapath.region for datapath in nodes} | {pool.region for pool in pools}
     # If no node was read, the verdict is based on the pools alone.
@@ -319,7 +319,7 @@ def test_encapsulation_is_consistent(
         violations=[
             *_encapsulation_dropped_by_cloud(plan),
             *_nodes_with_other_encapsulation(encapsulation, nodes, inventory),
-            *_pools_with_other_encapsulation_or_mode(encapsulation, pools),
+            *_pools_with_other_encapsulation_or_mode(plan, pools),
             *_differing_tunnel_settings(plan, inventory, components),
         ],
         gaps=[*gap_findings(fact_gaps), *missing_region_gaps(plan, seen, "its encapsulation")],
@@ -332,11 +332,6 @@ def _observed_datapaths(plan: Plan, components: Components) -> list[Datapath]:
         return []
     planned = {region.name for region in plan.regions}
     return [datapath for datapath in components.datapaths if datapath.region in planned]
-
-
-def _local_pools(plan: Plan, addressing: Addressing) -> list[AddressPool]:
-    planned = {region.name for region in plan.regions}
-    return [pool for pool in addressing.pools if pool.region in planned and _is_local_pool(plan, pool)]
 
 
 def _describe_encapsulations(nodes: Iterable[Datapath], pools: Iterable[AddressPool]) -> str:
@@ -372,17 +367,19 @@ def _differing_tunnel_settings(plan: Plan, inventory: Inventory, components: Com
     return findings.values()
 
 
-def _pools_with_other_encapsulation_or_mode(planned: str, pools: Sequence[AddressPool]) -> Iterator[Finding]:
-    modes = Counter(pool.encapsulation_mode for pool in pools if pool.encapsulation == planned)
-    majority_mode = max(modes, key=lambda mode: (modes[mode], mode), default=None)
+def _pools_with_other_encapsulation_or_mode(plan: Plan, pools: Sequence[AddressPool]) -> Iterator[Finding]:
+    """Report the pools that differ from the environment file. A mode that all clusters share is no violation."""
+    planned = planned_tunnel(plan)
+    agreeing = sorted({pool.region for pool in pools if tunnel_of(pool) == planned})
     for pool in pools:
+        if tunnel_of(pool) == planned or (not agreeing and pool.encapsulation == plan.encapsulation.value):
+            continue
         subject = ObjectRef(pool.region, f"pool {pool.name} ({pool.cidr})")
-        observed = f"{pool.encapsulation} {pool.encapsulation_mode}"
-        if not modes:
-            yield Finding(subject, planned, observed)
-        elif pool.encapsulation != planned or pool.encapsulation_mode != majority_mode:
-            cause = "forward and return traffic would be encapsulated differently"
-            yield Finding(subject, f"{planned} {majority_mode}, as in the other clusters", observed, cause=cause)
+        finding = Finding(subject, describe_tunnel(planned), describe_tunnel(tunnel_of(pool)))
+        if agreeing and plan.cni is Cni.CALICO_BGP:
+            advice = NextCheck(f"Find out who changed it. The pools of {format_list(agreeing)} agree with the file.")
+            finding = replace(finding, setting=tunnel_setting(plan, pool), advice=advice)
+        yield finding
 
 
 @requirement("NET-MTU-008")
@@ -679,11 +676,6 @@ def _pair(path: PathMtu) -> RegionPair:
 
 def _nodes(source: ProbeEndpoint, target: ProbeEndpoint) -> tuple[str, str, str, str]:
     return source.region, source.node, target.region, target.node
-
-
-def _is_local_pool(plan: Plan, pool: AddressPool) -> bool:
-    """Return whether the pool allocates addresses to pods of its own cluster."""
-    return pool.allocates_to_pods and overlaps(plan.region(pool.region).pod_cidrs, pool.cidr)
 
 
 def _database_pod_mtu_faults(mtu: Mtu, *, failing_paths: bool) -> Iterator[Finding]:

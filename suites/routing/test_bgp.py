@@ -43,7 +43,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import BgpTopology, Plan, RegionPlan
 from meshproof.model.setup import Correction, SetupStep
-from meshproof.model.verdict import Finding, Findings, GapReason, Verdict, conclude
+from meshproof.model.verdict import Finding, Findings, GapReason, Setting, Verdict, conclude
 from meshproof.suites import skips
 
 _FULL_MESH = skips.not_applicable_if(lambda plan: plan.bgp is BgpTopology.FULL_MESH, "cni.bgp is full-mesh")
@@ -420,7 +420,7 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
     border = {node for region in plan.regions for node in _possible_peers(topology, region)}
     role = "node" if plan.bgp is BgpTopology.FULL_MESH else "reflector"
     peerings = _cross_cluster_peerings(plan, configuration, owners)
-    peered, wrong_peer_ips = _check_peer_ips(inventory, peerings, owners, border, role)
+    peered, wrong_peer_ips = _check_peer_ips(topology, peerings, owners, border, role)
     observed = _observed_regions(inventory, configuration)
     disconnected = set(permutations(observed, 2)) - _named_pairs(peerings, owners)
     violations = [*_missing_peerings(topology, observed, peered, disconnected, role), *wrong_peer_ips]
@@ -463,7 +463,7 @@ def _cross_cluster_peerings(
 
 
 def _check_peer_ips(
-    inventory: Inventory,
+    topology: Peerings,
     peerings: Iterable[BgpPeering],
     owners: Mapping[IPv4Address, Node],
     border: set[Node],
@@ -479,7 +479,9 @@ def _check_peer_ips(
         owner = owners.get(peering.peer_ip) if peering.peer_ip else None
         if owner and owner in border and owner.region != peering.region:
             peered.add((peering.region, owner.region))
-        elif owner or not inventory.unreachable:  # the nodes of an unreachable cluster are unknown
+        elif owner and owner.region != peering.region and topology.has_cluster_id(owner):
+            violations.append(_unplanned_reflector(peering, owner, role))
+        elif owner or not topology.inventory.unreachable:  # the nodes of an unreachable cluster are unknown
             violations.append(replace(_wrong_peer_ip(peering, owner, role), refutes=()))
     return peered, violations
 
@@ -504,6 +506,18 @@ def _wrong_peer_ip(peering: BgpPeering, owner: Node | None, role: str) -> Findin
         return Finding(subject, expected, observed, cause=cause, controls=controls)
     observed = f"peerIP {peering.peer_ip} is node {NodeRef(owner.region, owner.name)}, not a remote {role}"
     return Finding(subject, expected, observed)
+
+
+def _unplanned_reflector(peering: BgpPeering, owner: Node, role: str) -> Finding:
+    """Return the finding for a BGPPeer whose node reflects routes, although the environment file does not select it."""
+    return replace(
+        _wrong_peer_ip(peering, owner, role),
+        cause=f"{owner.name} has a route reflector cluster id, but `regions[].route_reflectors` does not select it",
+        advice=NextCheck(
+            f"Compare the labels of {owner.name} with `regions[].route_reflectors` in the environment file."
+        ),
+        refutes=(),
+    )
 
 
 def _missing_peerings(
@@ -535,6 +549,7 @@ class _SessionFault:
     advice: Advice | None = None
     refutes: tuple[str, ...] | None = None
     correction: Correction | None = None
+    setting: Setting | None = None
 
 
 class _SessionIndex:
@@ -628,17 +643,17 @@ class _SessionIndex:
     ) -> _SessionFault:
         """Return the fault with cause and advice: `node` expects the ASN `configured` of `peer`, not `planned`."""
         cause = f"the peer ASN is {configured}, but {planned} is planned"
-        wrong = [
-            peering
-            for peering in self._peerings
-            if peering.as_number == configured and peer_covers(peering, node, peer)
-        ]
+        covering = [peering for peering in self._peerings if peer_covers(peering, node, peer)]
+        wrong = [peering for peering in covering if peering.as_number == configured]
         where = f"the BGPPeer {format_list(peering.name for peering in wrong)} in {node.region}"
         if wrong:
             cause += f": see spec.asNumber of {where}"
         remote = self._topology.configuration.identity(peer.region)
         if not (wrong and remote and remote.as_number == planned):  # the BGPPeer may be right, and the plan wrong
             return replace(fault, cause=cause, advice=_COMPARE_AS)
+        if any(peering.as_number in (planned, None) for peering in covering):
+            check = f"Check the `peerIP` of {where}: another BGPPeer has the planned AS for {peer.internal_ip}."
+            return replace(fault, cause=cause, advice=NextCheck(check))
         commands = chain.from_iterable(
             self._topology.patch_command(peering, {"asNumber": planned}) for peering in wrong
         )
@@ -667,10 +682,13 @@ class _SessionIndex:
         """
         cause = f"no BGPPeer of {node.region} selects these two nodes"
         fault = _SessionFault(node, peer, expected, observed, cause, misconfigured=self.routing.from_node_status)
+        if setting := self._topology.idle_selector(node, peer):
+            advice = NextCheck(f"Compare that selector with the labels of {node.name} and the other nodes.")
+            return replace(fault, setting=setting, advice=advice)
         if node.region != peer.region or self._plan.bgp is BgpTopology.FULL_MESH:
             return fault
-        advice = self._topology.set_up_reflectors(self._plan.region(node.region))
-        return replace(fault, advice=advice, correction=_REFLECTORS if isinstance(advice, Fix) else None)
+        set_up = self._topology.set_up_reflectors(self._plan.region(node.region))
+        return replace(fault, advice=set_up, correction=_REFLECTORS if isinstance(set_up, Fix) else None)
 
     def _configured_as(self, node: Node, peer: Node) -> int | None:
         """Return the ASN that `node`'s BGPPeers give for `peer`'s address; None if there are none or they disagree."""
@@ -710,6 +728,7 @@ def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> li
             advice=fault.advice,
             refutes=fault.refutes,
             correction=fault.correction,
+            setting=fault.setting,
         )
         for fault, nodes in sorted(groups.items(), key=lambda group: (not group[0].misconfigured, -len(group[1])))
     ]

@@ -16,7 +16,8 @@ from meshproof.analysis.routing.calico_objects import (
     remote_pool_spec,
     tunnel_sources_fix,
 )
-from meshproof.analysis.routing.expected import effective_mode, planned_nodes
+from meshproof.analysis.routing.expected import planned_nodes
+from meshproof.analysis.routing.pools import acts_as, describe_tunnel, own_pools, planned_tunnel, tunnel_of
 from meshproof.analysis.routing.settings import calico_setting, pool_without_tunnel
 from meshproof.model.advice import Fix, FixKind, NextCheck
 from meshproof.model.cidr import covers, overlaps
@@ -56,6 +57,8 @@ TUNNEL_SOURCE_SETS = {
 }
 """Felix's IP sets of allowed tunnel sources."""
 
+_WITHOUT_POOL = "routes to the CIDR are filtered, and traffic is masqueraded and unencapsulated"
+
 _NO_POOLS = skips.not_applicable_if(lambda plan: plan.cni is Cni.NATIVE, "cni.kind is native: there are no IP pools")
 _NO_REMOTE_POOLS = skips.not_applicable_if(
     lambda plan: plan.bgp is BgpTopology.NONE,
@@ -80,9 +83,11 @@ def test_remote_cidrs_have_disabled_pools(plan: Plan, addressing: Addressing) ->
             subject = RegionRef(region.name) + f": pool for {cidr}, the {kind} CIDR of " + RegionRef(other.name)
             matching = _matching_pools(cidr, local, disabled)
             if not _pools_cover(matching, cidr):
-                spec = remote_pool_spec(cidr, *_encapsulation(plan, other, addressing))
-                missing = _missing_pool(subject, f"{other.name}-{kind}s", spec, local, matching)
-                found.violations.append(_suspect_file(missing, f"{kind}_cidr") if unplanned else missing)
+                if suspects := matching or _spare_pools(local, unplanned):
+                    found.violations.append(_other_cidr(subject, plan, addressing, suspects, cidr=cidr, kind=kind))
+                else:
+                    missing = _missing_pool(subject, plan, local, name=f"{other.name}-{kind}s", cidr=cidr)
+                    found.violations.append(_unless_file_is_doubted(missing, plan, addressing, region.name, other.name))
             for pool in matching:
                 found.violations += _wrong_pool_settings(subject, plan, addressing, pool, cidr=cidr, owner=other)
         found.add(_check_extra_pools(plan, unplanned))
@@ -128,39 +133,80 @@ def _wrong_pool_settings(
 ) -> list[Finding]:
     """Return a finding for each wrong setting of the IPPool for `owner`'s `cidr`, with a patch where that is safe."""
     deviations = _pool_deviations(subject + f" ({pool.name})", plan, addressing, pool, owner=owner)
-    spec = remote_pool_spec(pool.cidr, *_encapsulation(plan, owner, addressing))
-    if pool.cidr.subnet_of(cidr):  # a wider pool has other addresses, which a patch would affect
-        return [_with_pool_patch(deviation, pool, spec) for deviation in deviations]
-    return list(deviations)
+    if not pool.cidr.subnet_of(cidr):  # a wider pool has other addresses, which a patch would affect
+        return list(deviations)
+    spec = remote_pool_spec(pool.cidr, *planned_tunnel(plan))
+    patched = (_with_pool_patch(deviation, pool, spec) for deviation in deviations)
+    return [_unless_file_is_doubted(finding, plan, addressing, pool.region, owner.name) for finding in patched]
+
+
+def _unless_file_is_doubted(finding: Finding, plan: Plan, addressing: Addressing, *regions: str) -> Finding:
+    """Return the finding, without its fix unless the own pools of the regions have the planned encapsulation.
+
+    The fix would set that encapsulation, which is harmful if the file is outdated.
+    """
+    in_use = {pool.encapsulation for pool in own_pools(plan, addressing) if pool.region in regions}
+    if in_use <= {plan.encapsulation.value} or not isinstance(finding.advice, Fix):
+        return finding
+    text = f"Compare `cni.encapsulation` in the environment file with the own IPPools of {format_list(regions)} first."
+    return replace(finding, advice=NextCheck(text))
 
 
 def _describe_disabled_pools(addressing: Addressing) -> str:
     return format_groups(((pool.region, pool.cidr) for pool in addressing.pools if pool.disabled), "disabled")
 
 
-def _missing_pool(
-    subject: str, name: str, spec: Spec, local: Sequence[AddressPool], matching: Sequence[AddressPool]
-) -> Finding:
-    """Return the finding for a missing IPPool.
-
-    It has no fix if an existing pool overlaps the CIDR, because Calico would reject the new pool.
-    """
+def _missing_pool(subject: str, plan: Plan, local: Sequence[AddressPool], *, name: str, cidr: IPv4Network) -> Finding:
+    """Return the finding for a CIDR that none of a cluster's pools can be meant for."""
+    spec = remote_pool_spec(cidr, *planned_tunnel(plan))
     create = create_calico_object(local[0], "IPPool", name, spec, taken={pool.name for pool in local})
-    finding = Finding(
+    return Finding(
         subject,
         expected="a disabled pool",
         observed="IPPool not found",
-        cause="routes to the CIDR are filtered, and traffic is masqueraded and unencapsulated",
-        advice=Fix(
-            FixKind.REMOTE_POOL, f"Create a disabled IPPool for {spec['cidr']} in {local[0].region}.", (create,)
-        ),
+        cause=_WITHOUT_POOL,
+        advice=Fix(FixKind.REMOTE_POOL, f"Create a disabled IPPool for {cidr} in {local[0].region}.", (create,)),
         correction=Correction(SetupStep.IP_POOLS),
     )
-    if not matching:
-        return finding
-    names = format_list(pool.name for pool in matching)
-    advice = NextCheck(f"Compare the CIDR of the IPPool {names} with {spec['cidr']}, which the environment file has.")
-    return replace(finding, observed=f"IPPools for only {format_list(pool.cidr for pool in matching)}", advice=advice)
+
+
+def _spare_pools(local: Sequence[AddressPool], unplanned: Sequence[AddressPool]) -> list[AddressPool]:
+    """Return the disabled pools that the file does not account for: unplanned ones, and those that overlap another."""
+    return [
+        pool
+        for pool in _disabled_pools(local)
+        if pool in unplanned or overlaps((other.cidr for other in local if other is not pool), pool.cidr)
+    ]
+
+
+def _other_cidr(
+    subject: str, plan: Plan, addressing: Addressing, suspects: Sequence[AddressPool], *, cidr: IPv4Network, kind: str
+) -> Finding:
+    """Return the finding for a CIDR without a pool, if one of `suspects` may be that pool with a wrong `cidr`.
+
+    It has no fix: a new pool would leave the wrong one, and Calico's API refuses to change a pool's CIDR.
+    """
+    alike = [pool for pool in suspects if pool.encapsulation == plan.encapsulation.value]
+    suspects, region = alike or suspects, suspects[0].region
+    listed = format_list(f"{pool.name} has {pool.cidr}" for pool in suspects)
+    finding = Finding(
+        subject,
+        expected="a disabled pool",
+        observed=f"the IPPool {listed}, and none has this CIDR",
+        cause=_WITHOUT_POOL,
+        correction=Correction(SetupStep.IP_POOLS),
+    )
+    if not (agreeing := sorted({pool.region for pool in addressing.pools if pool.cidr == cidr})):
+        return _suspect_file(finding, f"{kind}_cidr")
+    advice = NextCheck(
+        f"Check whether the IPPool {' or '.join(pool.name for pool in suspects)} in {region} is meant for {cidr}, "
+        f"which the environment file and the pools of {format_list(agreeing)} have. If so, replace it; else add one."
+    )
+    if len(alike) != 1:
+        return replace(finding, advice=advice)
+    effect = f"is {alike[0].cidr}, but the environment file has {cidr}"
+    setting = calico_setting(region, "IPPool", alike[0].name, path="spec.cidr", effect=effect)
+    return replace(finding, advice=advice, setting=setting)
 
 
 def _with_pool_patch(finding: Finding, pool: AddressPool, spec: Spec) -> Finding:
@@ -444,8 +490,7 @@ def _cluster_setting_deviations(plan: Plan, inventory: Inventory, identity: Mesh
     excess = findings[len(missing) :]
     dropped = [node.internal_ip for node in inventory.registered_nodes if not covers(accepted, node.internal_ip)]
     each_has_a_node = all(any(covers([cidr], address) for address in dropped) for cidr in missing)
-    is_proven = each_has_a_node and not excess
-    return [finding if is_proven else _suspect_file(finding, "node_cidr") for finding in corrected] + excess
+    return [finding if each_has_a_node else _suspect_file(finding, "node_cidr") for finding in corrected] + excess
 
 
 def _node_setting_deviations(
@@ -493,27 +538,20 @@ def _pool_deviations(
     if pool.nat_outgoing:
         cause = "traffic from the CIDR can be masqueraded to a node IP"
         yield Finding(subject, "natOutgoing: false", "natOutgoing: true", cause=cause, layer=Layer.NAT)
-    kind, mode = _encapsulation(plan, owner, addressing)
-    as_remote = replace(pool, encapsulation_mode=mode)
-    if pool.encapsulation != kind or effective_mode(plan, pool) != effective_mode(plan, as_remote):
+    # If the owner's pool has the same deviation, the two work together, and NET-MTU-006 reports the difference.
+    tunnels = [
+        planned_tunnel(plan),
+        *(tunnel_of(own) for own in own_pools(plan, addressing) if own.region == owner.name),
+    ]
+    if not any(acts_as(plan, pool, tunnel) for tunnel in tunnels):
         yield Finding(
             subject,
-            f"{kind} {mode}, as in the remote cluster",
-            f"{pool.encapsulation} {pool.encapsulation_mode}",
+            f"{describe_tunnel(tunnels[0])}, as in the environment file",
+            describe_tunnel(tunnel_of(pool)),
             cause="the remote cluster or the underlay drops packets with this encapsulation",
             layer=Layer.ENCAPSULATION,
-            setting=pool_without_tunnel(addressing, pool.region, pool.cidr),
+            setting=pool_without_tunnel(plan, addressing, pool.region, pool.cidr),
         )
-
-
-def _encapsulation(plan: Plan, region: RegionPlan, addressing: Addressing) -> tuple[str, str]:
-    """Return (encapsulation, mode) of the region's local pool, or the planned values if it was not observed."""
-    for pool in addressing.pools:
-        if pool.region == region.name and pool.cidr in region.pod_cidrs and pool.allocates_to_pods:
-            return pool.encapsulation, pool.encapsulation_mode
-    if plan.encapsulation is Encapsulation.NONE:
-        return "none", "never"
-    return plan.encapsulation.value, "cross-subnet" if plan.cni_settings.cross_subnet else "always"
 
 
 def _source_deviations(

@@ -962,7 +962,7 @@ class _BlockRoutes:
     def check_devices(self, fib: _Fib, nodes: Sequence[NodeKey], block: RemoteBlock, route: FibRoute) -> bool:
         """Record the output devices that are not the tunnel, and return whether all nodes bypass it."""
         outside = fib.devices_outside_tunnel(nodes, route, block.region)
-        setting = pool_without_tunnel(fib.settings.addressing, nodes[0][0], block.cidr) if outside else None
+        setting = pool_without_tunnel(fib.plan, fib.settings.addressing, nodes[0][0], block.cidr) if outside else None
         for node, device, kind in outside:
             if kind is None:
                 self.unknown.append((node, (block, _Problem(f"device {device} is not in the device list"))))

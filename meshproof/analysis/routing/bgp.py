@@ -63,16 +63,17 @@ def is_local(peering: BgpPeering, node: Node) -> bool:
     """Return whether a BGPPeer applies to a node."""
     if peering.region != node.region:
         return False
-    return node.name == peering.node if peering.node else _selects(peering.node_selector or "all()", node)
+    return node.name == peering.node if peering.node else selects(peering.node_selector or "all()", node)
 
 
 def _is_remote(peering: BgpPeering, node: Node, peer: Node) -> bool:
     if peering.peer_ip is not None:
         return peering.peer_ip == peer.internal_ip
-    return peering.peer_selector is not None and node.region == peer.region and _selects(peering.peer_selector, peer)
+    return peering.peer_selector is not None and node.region == peer.region and selects(peering.peer_selector, peer)
 
 
-def _selects(selector: str, node: Node) -> bool:
+def selects(selector: str, node: Node) -> bool:
+    """Return whether a Calico selector matches a node. An invalid one matches none."""
     try:
         return parse_selector(selector).matches(dict(node.labels))
     except SelectorError:

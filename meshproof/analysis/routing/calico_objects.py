@@ -9,6 +9,7 @@ from ipaddress import IPv4Address, IPv4Network
 from itertools import count
 
 from meshproof.analysis.kubectl import create_object, patch_object
+from meshproof.analysis.routing.pools import MODES
 from meshproof.analysis.routing.settings import unadvertised_services
 from meshproof.model.advice import Advice, Fix, FixKind, Kubectl, NextCheck, Precondition
 from meshproof.model.cidr import covers
@@ -26,12 +27,11 @@ RECOMMENDED_REFLECTORS = 2
 
 _FIRST_CLUSTER_ID = IPv4Address("244.0.0.1")
 _HOSTNAME = "kubernetes.io/hostname"
-_MODES = {"always": "Always", "cross-subnet": "CrossSubnet"}
 
 
 def remote_pool_spec(cidr: IPv4Network, encapsulation: str, mode: str = "always") -> Spec:
     """Return the spec of a disabled IPPool for another cluster's CIDR, with this encapsulation and without SNAT."""
-    tunnel = {f"{encapsulation}Mode": _MODES[mode]} if encapsulation in ("ipip", "vxlan") else {}
+    tunnel = {f"{encapsulation}Mode": MODES[mode]} if encapsulation in ("ipip", "vxlan") else {}
     return {"cidr": str(cidr), "ipipMode": "Never", **tunnel, "natOutgoing": False, "disabled": True}
 
 
@@ -181,6 +181,11 @@ def service_cidr_advice(plan: Plan, identity: MeshIdentity, inventory: Inventory
     region = plan.region(identity.region)
     cidr = region.service_cidr
     if advertised := identity.advertised_service_cidrs:
+        if _has_planned_services(region, inventory):
+            return NextCheck(
+                f"Check whether {format_list(advertised)} in `serviceClusterIPs` of {region.name} is meant to be "
+                f"{cidr}, which the environment file has, and in which the Services are."
+            )
         return NextCheck(
             f"Compare `regions[].service_cidr` in the environment file with {format_list(advertised)}, which "
             f"{identity.region} advertises instead."

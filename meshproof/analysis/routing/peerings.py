@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from meshproof.analysis.routing.bgp import peer_covers
+from meshproof.analysis.routing.bgp import peer_covers, selects
 from meshproof.analysis.routing.calico_objects import (
     RECOMMENDED_REFLECTORS,
     REFLECTOR_ANNOTATION,
@@ -18,11 +18,13 @@ from meshproof.analysis.routing.calico_objects import (
     speaker_selector,
 )
 from meshproof.analysis.routing.expected import list_border_nodes
+from meshproof.analysis.routing.settings import calico_setting
 from meshproof.model.advice import Advice, Fix, FixKind, Kubectl, NextCheck
 from meshproof.model.cidr import covers
 from meshproof.model.facts import BgpPeering, Inventory, MeshConfiguration, Node
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import BgpTopology, Plan, RegionPlan
+from meshproof.model.verdict import Setting
 
 _COMPARE_REFLECTORS = NextCheck(
     "Compare `regions[].route_reflectors` in the environment file with the nodes' labels and cluster ids: other nodes "
@@ -52,7 +54,7 @@ class Peerings:
         if region.route_reflector_nodes:
             return [node for node in nodes if node.name in region.route_reflector_nodes]
         named = {peering.peer_ip for peering in self.configuration.peerings if peering.peer_ip}
-        prepared = [node for node in nodes if node.internal_ip in named or self._has_cluster_id(node)]
+        prepared = [node for node in nodes if node.internal_ip in named or self.has_cluster_id(node)]
         return (
             prepared or sorted(nodes, key=lambda node: (self._runs_database(node), node.name))[:RECOMMENDED_REFLECTORS]
         )
@@ -78,15 +80,21 @@ class Peerings:
         commands: list[Kubectl] = []
         unlabelled = [node.name for node in speakers if node.label(key) is None]
         if unlabelled and region.route_reflector_selector:
-            if all(map(self._has_cluster_id, speakers)) and self._have_clients(region, speakers):
+            if all(map(self.has_cluster_id, speakers)) and self._have_clients(region, speakers):
                 return _COMPARE_REFLECTORS  # they are reflectors without that label
             changes.append(f"give {format_list(unlabelled)} the label {key}={value}")
             commands.append(Kubectl(region.name, ("label", "node", *unlabelled, f"{key}={value}")))
         labelled = [replace(node, labels=(*node.labels, (key, value))) for node in speakers]
         if not self._have_clients(region, labelled if region.route_reflector_selector else speakers):
+            if existing := self.internal_peerings(region):
+                return NextCheck(
+                    f"Compare the selectors of the BGPPeer {format_list(peering.name for peering in existing)} in "
+                    f"{region.name} with the nodes' labels. Every node must peer with the route reflectors, "
+                    f"`{speaker_selector(region, speakers)}`."
+                )
             changes.append("create a BGPPeer that connects all nodes to the route reflectors")
             commands += self._create(region, "route-reflectors", local_peer_spec(speaker_selector(region, speakers)))
-        if anonymous := [node.name for node in speakers if not self._has_cluster_id(node)]:
+        if anonymous := [node.name for node in speakers if not self.has_cluster_id(node)]:
             cluster_id = reflector_cluster_id(self.plan, region)
             changes.append(f"annotate {format_list(anonymous)} with the route reflector cluster id {cluster_id}")
             commands.append(
@@ -95,6 +103,30 @@ class Peerings:
         if not (changes and self.configuration.identity(region.name)):
             return None
         return Fix(FixKind.ROUTE_REFLECTORS, f"In {region.name}, {', then '.join(changes)}.", tuple(commands))
+
+    def internal_peerings(self, region: RegionPlan) -> list[BgpPeering]:
+        """Return the BGPPeers that may be meant for sessions within a region, whichever nodes they select."""
+        own = {node.internal_ip for node in self.inventory.registered_nodes if node.region == region.name} - {None}
+        return [
+            peering
+            for peering in self._of(region)
+            if peering.peer_selector or (peering.peer_ip in own and peering.as_number == region.as_number)
+        ]
+
+    def idle_selector(self, node: Node, peer: Node) -> Setting | None:
+        """Return a selector that matches no node, in a BGPPeer that may be meant for the session of two nodes."""
+        region = self.plan.region(node.region)
+        nodes = [other for other in self.inventory.registered_nodes if other.region == region.name]
+        if peer.region == node.region:
+            peerings = self.internal_peerings(region)
+        else:
+            peerings = [peering for peering in self._of(region) if peering.peer_ip == peer.internal_ip]
+        for peering in peerings:
+            for field, selector in (("nodeSelector", peering.node_selector), ("peerSelector", peering.peer_selector)):
+                if selector and not any(selects(selector, other) for other in nodes):
+                    effect = f"is `{selector}`, which selects no node"
+                    return calico_setting(region.name, "BGPPeer", peering.name, path=f"spec.{field}", effect=effect)
+        return None
 
     def _have_clients(self, region: RegionPlan, reflectors: Sequence[Node]) -> bool:
         """Return whether BGPPeers connect every node of the region to each of the reflectors."""
@@ -106,13 +138,14 @@ class Peerings:
     def has_other_reflectors(self, region: RegionPlan) -> bool:
         """Return whether some nodes of a region have a route reflector cluster id, but none of its `speakers` has."""
         nodes = (node for node in self.inventory.present_nodes if node.region == region.name)
-        actual = set(filter(self._has_cluster_id, nodes))
+        actual = set(filter(self.has_cluster_id, nodes))
         return bool(actual) and actual.isdisjoint(self.speakers(region))
 
     def peer_with(self, region: RegionPlan, remote: RegionPlan) -> Advice | None:
         """Return a fix that adds a region's missing BGPPeers for `remote`, a check to make first, or None.
 
-        A BGPPeer for an address that no node has any more is given a new `peerIP`, instead of creating another.
+        A BGPPeer for an address that no node has any more is given a new `peerIP`, instead of creating another. None
+        is created while an existing one may be meant for `remote`.
         """
         if self.has_other_reflectors(region) or self.has_other_reflectors(remote):
             return _COMPARE_REFLECTORS
@@ -123,6 +156,12 @@ class Peerings:
         addresses = {peering.peer_ip for peering in self._of(region)}
         unpeered = [node for node in self.speakers(remote) if node.internal_ip not in addresses]
         stale = self._stale(region, remote)
+        if unpeered[len(stale) :] and (others := [p for p in self._misdirected(region, remote) if p not in stale]):
+            listed = format_list(f"{peering.name} ({peering.peer_ip or 'no peerIP'})" for peering in others)
+            return NextCheck(
+                f"Check whether the BGPPeer {listed} of {region.name} is meant for {remote.name}, which has AS "
+                f"{remote.as_number} and peers from {format_list(node.internal_ip for node in unpeered)}."
+            )
         changes: list[str] = []
         commands: list[Kubectl] = []
         for peering, node in zip(stale, unpeered, strict=False):
@@ -176,6 +215,19 @@ class Peerings:
             if covers(remote.node_cidrs, peering.peer_ip) and not covers(region.node_cidrs, peering.peer_ip)
         ]
 
+    def _misdirected(self, region: RegionPlan, remote: RegionPlan) -> list[BgpPeering]:
+        """Return a region's BGPPeers that have the ASN of `remote`, but the address of no speaker in that AS.
+
+        Such a BGPPeer may be the one that seems to be missing. One without `keepOriginalNextHop` is for a router.
+        """
+        right = {(node.internal_ip, other.as_number) for other in self.plan.regions for node in self.speakers(other)}
+        return [
+            peering
+            for peering in self._of(region)
+            if peering.keep_next_hop and not peering.peer_selector and (peering.peer_ip, peering.as_number) not in right
+            if peering.as_number == remote.as_number
+        ]
+
     def _password(self, region: RegionPlan, remote: RegionPlan) -> Spec:
         """Return the spec field `password` (TCP MD5) for a region's new BGPPeer for `remote`, or {} for no password.
 
@@ -194,6 +246,7 @@ class Peerings:
     def _of(self, region: RegionPlan) -> list[BgpPeering]:
         return [peering for peering in self.configuration.peerings if peering.region == region.name]
 
-    def _has_cluster_id(self, node: Node) -> bool:
+    def has_cluster_id(self, node: Node) -> bool:
+        """Return whether a node has a route reflector cluster id, with which Calico makes it a reflector."""
         overrides = (override for override in self.configuration.node_overrides if override.reflector_cluster_id)
         return any((override.region, override.node) == (node.region, node.name) for override in overrides)

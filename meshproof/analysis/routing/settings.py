@@ -25,7 +25,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.shared_rows import distinct_rows
 from meshproof.model.formatting import NodeKey, format_list, grouped
-from meshproof.model.plan import RegionPlan
+from meshproof.model.plan import Encapsulation, Plan, RegionPlan
 from meshproof.model.verdict import Setting
 
 FOLLOW_ROUTE = NextCheck(
@@ -55,20 +55,17 @@ def pool_without_snat(addressing: Addressing, pod: ProbeEndpoint) -> Setting | N
     return None
 
 
-def pool_without_tunnel(addressing: Addressing, region: str, prefix: IPv4Network) -> Setting | None:
-    """Return the `ipipMode` or `vxlanMode` of a region's IPPool for a remote prefix, if it wrongly is Never.
-
-    It is wrong if the cluster that allocates the prefix to pods uses a tunnel. Otherwise the result is None.
-    """
-    pools = [pool for pool in addressing.pools if prefix.subnet_of(pool.cidr)]
-    owner = next((pool for pool in pools if pool.allocates_to_pods and pool.encapsulation != "none"), None)
-    for pool in pools:
-        if owner and pool.region == region and pool.disabled and pool.encapsulation == "none":
+def pool_without_tunnel(plan: Plan, addressing: Addressing, region: str, prefix: IPv4Network) -> Setting | None:
+    """Return the `ipipMode` or `vxlanMode` of a region's IPPool for a remote prefix, if it wrongly is Never."""
+    if plan.encapsulation is Encapsulation.NONE:
+        return None
+    for pool in addressing.pools:
+        if pool.region == region and prefix.subnet_of(pool.cidr) and pool.disabled and pool.encapsulation == "none":
             return calico_setting(
                 region,
                 "IPPool",
                 pool.name,
-                path=f"spec.{owner.encapsulation}Mode",
+                path=f"spec.{plan.encapsulation.value}Mode",
                 effect=f"is Never, so packets to {pool.cidr} are not encapsulated",
             )
     return None

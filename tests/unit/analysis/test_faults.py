@@ -511,7 +511,7 @@ ROUTES = [
             where(region=EAST, name="fed-ipv4-us-east-2"),
         ),
         ("NET-ROUTE-013",),
-        ("vxlan always, as in the remote cluster", "none never"),
+        ("vxlan in mode Always, as in the environment file", "no encapsulation"),
     ),
     FaultCase(
         "encapsulated pool over a node subnet",

@@ -39,8 +39,8 @@ def test_a_mistake_in_the_file_brings_no_command_for_a_working_mesh(mistake):
 
 
 @pytest.mark.parametrize("address", ["10.0.1.1", "fd00::10"])
-def test_another_peer_with_the_remote_asn_is_left_alone(address):
-    spec = {"peerIP": address, "asNumber": WEST.as_number, "keepOriginalNextHop": True}
+def test_a_router_with_the_remote_asn_is_left_alone(address):
+    spec = {"peerIP": address, "asNumber": WEST.as_number}
     other = read_peering(EAST.name, {"metadata": {"name": "router"}, "spec": spec})
 
     (command,) = commands(without_peer().add("configuration", "peerings", other))
@@ -66,7 +66,7 @@ def test_a_reflector_gets_its_clients_before_it_leaves_the_node_mesh():
     world = world.edit(
         "configuration",
         "peerings",
-        lambda peering: replace(peering, peer_selector="rack == 'b'"),
+        remove_item,
         lambda peering: peering.region == WEST.name and peering.peer_selector,
     )
 
