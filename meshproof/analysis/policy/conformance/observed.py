@@ -234,7 +234,7 @@ def planned_pod(plan: Plan, region: str) -> Endpoint:
         namespace=database.namespace(region),
         node=f"node of {region}",
         service_account=database.service_account_in(region),
-        labels=intent_of(plan).labels(DATABASE, region),
+        labels=intent_of(plan).labels(DATABASE, region) if plan.protects_database else {},
     )
 
 
