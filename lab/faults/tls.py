@@ -197,8 +197,8 @@ def _authentication(lab: LabTopology) -> Iterator[Fault]:
         "tls-demonstration-user",
         "a tutorial user exists with its published password",
         "SEC-TLS-014",
-        RunSql("", ("CREATE ROLE craig LOGIN PASSWORD 'cockroach'",), ("DROP ROLE craig",), replicated=True),
-        *(prepend_hba_rules(region.name, "hostssl all craig all scram-sha-256") for region in lab.regions),
+        RunSql("", ("CREATE ROLE roach LOGIN PASSWORD 'Q7gc8rEdS'",), ("DROP ROLE roach",), replicated=True),
+        *(prepend_hba_rules(region.name, "hostssl all roach all scram-sha-256") for region in lab.regions),
         layer=Layer.HYGIENE,
     )
     yield database_fault(

@@ -277,9 +277,10 @@ requirements:
     needs: [database]
     method:
       observation: >-
-        Looks for the users `craig` and `cockroach` in `pg_roles`. For each that exists, attempts a login with the
-        tutorials' password at every pod. A control login with `database.access` runs before and after.
-      met: Neither user exists, or all these logins are rejected and every control login succeeds.
+        Looks in `pg_roles` for the users that CockroachDB's guides create with a printed password, such as `roach`, `max`
+        and `abbey`. The verdict names them all. For each that exists, attempts one login with that password at every
+        pod. A control login with `database.access` runs before and after.
+      met: None of these users exists, or all these logins are rejected and every control login succeeds.
       violated: A pod accepts one of them.
       inconclusive: >-
         The users could not be read, a control login failed, an attempt failed for a reason unrelated to authentication,

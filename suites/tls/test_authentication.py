@@ -4,7 +4,7 @@ A broken server rejects every client, so a rejection counts only if the control 
 same region.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.formation.certificate_names import chains_to
@@ -148,12 +148,13 @@ def test_published_passwords_are_rejected(plan: Plan, tls: Tls) -> Verdict:
     """Verify that demo users cannot log in with their published password."""
     expected = "the demo users of public tutorials cannot log in with their published password"
     unread = gap_findings(tls.gaps_naming("demo_users"))
+    sought = ", ".join(tls.sought_users)
     if unread or tls.demo_users == ():
         return conclude(
             expected=expected,
             examined=0 if unread else 1,
             what="lists of the database's users",
-            measured="no demo user exists, so no password was tried",
+            measured=f"none of the users {sought} exists, so no password was tried",
             violations=(),
             gaps=unread,
         )
@@ -163,6 +164,7 @@ def test_published_passwords_are_rejected(plan: Plan, tls: Tls) -> Verdict:
         (LoginKind.PUBLISHED_PASSWORD,),
         expected=expected,
         cause="the user and password were copied from a tutorial",
+        remarks=[f"looked for the users {sought}"],
     )
 
 
@@ -181,7 +183,7 @@ def test_untrusted_nodes_are_rejected(plan: Plan, tls: Tls) -> Verdict:
 
 
 def _check_logins_rejected(
-    plan: Plan, tls: Tls, attempts: tuple[LoginKind, ...], *, expected: str, cause: str
+    plan: Plan, tls: Tls, attempts: tuple[LoginKind, ...], *, expected: str, cause: str, remarks: Sequence[str] = ()
 ) -> Verdict:
     logins = [login for login in tls.logins if login.attempt in attempts and login.port is not DatabasePort.CONSOLE]
     ports = [database_of(plan).sql_port]
@@ -209,6 +211,7 @@ def _check_logins_rejected(
             *_control_gaps(tls, logins),
             *_coverage_gaps(plan, tls, {login.region for login in logins}, ports),
         ],
+        remarks=remarks,
     )
 
 

@@ -188,6 +188,7 @@ class Tls(FactFamily):
         handshakes_only: the tier allows reading neither Secrets nor the files of the pods.
         console_cas: the CA certificates that are declared for the console port.
         demo_users: the users of public tutorials that exist in the database; None if they were not looked up.
+        sought_users: the users that were looked for to find `demo_users`. The default is for older recordings.
         client_chain: the certificates of `database.access`, leaf first; none if it has none that can be read.
     """
 
@@ -204,6 +205,7 @@ class Tls(FactFamily):
     console_cas: tuple[Certificate, ...] = ()
     demo_users: tuple[str, ...] | None = None
     client_chain: tuple[Certificate, ...] = ()
+    sought_users: tuple[str, ...] = ("craig", "cockroach")
 
     @property
     def first_expiry(self) -> datetime | None:

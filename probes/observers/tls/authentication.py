@@ -47,8 +47,21 @@ NODE = "node"
 REPLICATOR = "replicator"
 """The stand-in's replication user."""
 
-DEMO_USERS = ("craig", "cockroach")
-PUBLISHED_PASSWORD = "cockroach"  # noqa: S105 - from public tutorials
+PUBLISHED_PASSWORDS = {
+    "roach": "Q7gc8rEdS",  # the guides for Kubernetes, which also make it an admin
+    "max": "roach",  # the secure local cluster, GRANT, REVOKE and CREATE SCHEMA
+    "abbey": "lincoln",  # GRANT and REVOKE
+    "carl": "An0ther$tr0nGpassW0rD",  # ALTER USER
+    "with_password": "$tr0nGpassW0rD",  # CREATE USER
+    "can_login": "$tr0nGpassW0rD",  # CREATE ROLE
+    "hypothetical_user": "hypothetical-plain-text-password-123",  # SCRAM authentication
+    "cool_user": "password",  # the same page, as a hash
+    "crdb_user": "password",  # migration with MOLT
+    "ory": "securepass",  # the integration with Ory
+    "craig": "cockroach",  # this and the next are from older tutorials
+    "cockroach": "cockroach",
+}
+"""By user, the password that a guide prints. The pages are those of CockroachDB's manuals for v24.3 to v26.3."""
 
 CONSOLE_PATHS = {COCKROACHDB: "/_status/vars"}
 DEFAULT_CONSOLE_PATH = "/metrics"
@@ -138,13 +151,13 @@ def observe_authentication(
         results = run_in_pods(probes)
         after = control.log_in(working, closed_rpc)
     controls = tuple(login for logins in (*before.values(), *after.values()) for login in logins)
-    facts = replace(facts, logins=controls, demo_users=demo_users)
+    facts = replace(facts, logins=controls, demo_users=demo_users, sought_users=tuple(PUBLISHED_PASSWORDS))
     return _with_results(facts, results, (*trusted, *console_cas), gaps)
 
 
 def _find_demo_users(control: ControlClient, routes: Sequence[Route], gaps: list[Gap]) -> tuple[str, ...] | None:
     try:
-        return control.find_users(routes, DEMO_USERS)
+        return control.find_users(routes, tuple(PUBLISHED_PASSWORDS))
     except (DatabaseError, OSError) as error:
         gaps.append(Gap.of("", "the database's users", error, ("demo_users",)))
         return None
@@ -270,7 +283,7 @@ def build_target(probe: AuthProbe, plan: DatabasePlan, credentials: LoginCredent
     if probe.attempt is LoginKind.FOREIGN_CERTIFICATE:
         return _with_certificate(login, credentials.forged_user)
     if probe.attempt is LoginKind.PUBLISHED_PASSWORD:
-        return {**login, "password": PUBLISHED_PASSWORD}
+        return {**login, "password": PUBLISHED_PASSWORDS[probe.user]}
     return login
 
 

@@ -114,7 +114,11 @@ def fake_tunnels(monkeypatch, users=(), error=""):
             raise DatabaseError("server closed the connection unexpectedly")
 
     tunnels = Mock(forward=lambda *_: ("127.0.0.1", 1), last_error=lambda *_: error)
-    query = Mock(side_effect=users) if isinstance(users, Exception) else lambda *_, **__: [(user,) for user in users]
+
+    def find_users(_statement, names, **_):
+        return [(user,) for user in users if user in names]
+
+    query = Mock(side_effect=users) if isinstance(users, Exception) else find_users
     monkeypatch.setattr(authentication, "Tunnels", lambda *_: tunnels)
     monkeypatch.setattr(ControlClient, "_start_http2", Mock())
     monkeypatch.setattr(session, "open_connection", open_connection)
@@ -160,13 +164,33 @@ def test_each_pod_logs_four_failed_logins_and_each_region_sends_some(monkeypatch
     assert {handshake.source for handshake in failed} == set(policy_world.REGIONS)
 
 
-def test_a_published_password_is_tried_only_for_a_user_that_exists(monkeypatch):
+@pytest.mark.parametrize(
+    ("user", "password", "outcome"),
+    [
+        ("roach", "Q7gc8rEdS", "violated"),
+        ("max", "roach", "violated"),
+        ("abbey", "lincoln", "violated"),
+        ("crdb_user", "password", "violated"),
+        ("craig", "cockroach", "violated"),
+        ("roach", "its own", "met"),
+    ],
+)
+def test_a_published_password_is_tried_once_and_only_for_a_user_that_exists(monkeypatch, user, password, outcome):
     def answer(target):
-        return {"outcome": "open", "ready": True} if target.get("password") else REJECTED
+        return {"outcome": "open", "ready": True} if target.get("password") == password else REJECTED
 
-    tls, _, _ = observe(monkeypatch, answer=answer, users=["craig"])
-    assert {login.user for login in tls.logins if login.attempt is LoginKind.PUBLISHED_PASSWORD} == {"craig"}
-    assert outcomes(tls) == ["met", "met", "violated", "met"]
+    tls, _, _ = observe(monkeypatch, answer=answer, users=[user, "shop"])
+    assert [login.user for login in tls.logins if login.attempt is LoginKind.PUBLISHED_PASSWORD] == [user] * len(
+        MEMBERS
+    )
+    assert outcomes(tls) == ["met", "met", outcome, "met"]
+
+
+@pytest.mark.parametrize("users", [[], ["max"]])
+def test_met_names_the_users_that_were_looked_for(monkeypatch, users):
+    verdict = logins.test_published_passwords_are_rejected(PLAN, observe(monkeypatch, users=users)[0])
+    assert verdict.outcome is Outcome.MET
+    assert "the users roach, max, abbey, " in " ".join((verdict.observed, *verdict.remarks))
 
 
 def test_unread_users_leave_only_their_requirement_undecided(monkeypatch):
