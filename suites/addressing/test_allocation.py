@@ -8,6 +8,7 @@ from itertools import combinations
 
 from meshproof import ClusterRef, Finding, NodeRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.policy.cluster_dns import DNS_PORT
+from meshproof.analysis.scope import component_of
 from meshproof.model.advice import Fix, FixKind, Kubectl, NextCheck
 from meshproof.model.cidr import covers, find_overlaps, overlaps
 from meshproof.model.facts import (
@@ -347,20 +348,21 @@ def _pods_outside_cidr(plan: Plan, pods: Iterable[Pod]) -> Iterator[Finding]:
 @requirement("NET-ADDR-007")
 def test_cluster_ips_are_in_service_cidr(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that ClusterIPs lie in the service CIDR and that kube-dns has the planned one (NET-ADDR-007)."""
-    violations: list[Finding] = []
+    found = Findings()
     services = [service for service in inventory.services if service.cluster_ip is not None]
     for region in plan.regions:
-        local = [service for service in services if service.region == region.name]
-        violations += _cluster_ips_outside_cidr(region, local)
-        violations += _wrong_dns_address(plan, region, local)
+        if local := [service for service in services if service.region == region.name]:
+            found.violations += _cluster_ips_outside_cidr(region, local)
+            found.add(_check_dns_address(plan, region, inventory))
     return conclude(
         expected="every ClusterIP lies in its cluster's service CIDR, with kube-dns at "
         + format_list((region.dns_address for region in plan.regions), limit=8),
         examined=len(services),
         what="ClusterIPs",
         measured=format_groups((service.region, service.cluster_ip) for service in services),
-        violations=violations,
-        gaps=gap_findings(inventory.gaps)
+        violations=found.violations,
+        gaps=found.gaps
+        + gap_findings(inventory.gaps)
         + missing_region_gaps(plan, (service.region for service in services), "services"),
     )
 
@@ -375,24 +377,33 @@ def _cluster_ips_outside_cidr(region: RegionPlan, services: Iterable[Service]) -
             )
 
 
-def _wrong_dns_address(plan: Plan, region: RegionPlan, services: list[Service]) -> Iterator[Finding]:
-    dns = [service.cluster_ip for service in services if (service.namespace, service.name) == DNS_SERVICE]
+def _check_dns_address(plan: Plan, region: RegionPlan, inventory: Inventory) -> Findings:
+    services = [service for service in inventory.services if service.region == region.name]
+    dns = [service for service in services if (service.namespace, service.name) == DNS_SERVICE]
     # RKE2, OpenShift and the CoreDNS chart give the Service other names.
-    candidates = dns or [service.cluster_ip for service in services if service.namespace == plan.dns.namespace]
-    if services and region.dns_address not in candidates:
-        finding = Finding(
-            f"service {'/'.join(DNS_SERVICE)} in " + RegionRef(region.name),
-            f"the planned ClusterIP {region.dns_address}",
-            str(dns[0]) if dns else "Service not found",
-            cause="DNS servers of the other clusters forward to the planned address",
-        )
-        has_other_name = any(DNS_PORT in service.ports and service.kind == "ClusterIP" for service in services)
-        if dns or has_other_name or plan.dns.namespace != DNS_SERVICE[0]:
-            yield finding
-        else:
-            text = f"Create the Service {'/'.join(DNS_SERVICE)} in {region.name} again, at the kubelets' `clusterDNS`."
-            cause = "the cluster's pods, and the DNS servers of the other clusters, send their queries to it"
-            yield replace(finding, cause=cause, layer=Layer.AVAILABILITY, advice=Fix(FixKind.MISSING_SERVICE, text))
+    candidates = dns or [service for service in services if service.namespace == plan.dns.namespace]
+    if any(service.cluster_ip == region.dns_address for service in candidates):
+        return Findings()
+    finding = Finding(
+        f"service {'/'.join(DNS_SERVICE)} in " + RegionRef(region.name),
+        f"the planned ClusterIP {region.dns_address}",
+        str(dns[0].cluster_ip or "no IPv4 ClusterIP") if dns else "Service not found",
+        cause="DNS servers of the other clusters forward to the planned address",
+    )
+    has_other_name = any(DNS_PORT in service.ports and service.kind == "ClusterIP" for service in services)
+    is_taken = any(service.cluster_ip == region.dns_address for service in services)
+    if dns or has_other_name or is_taken or plan.dns.namespace != DNS_SERVICE[0]:
+        return Findings(violations=[finding])
+    # Each node may answer at the address itself, as with EKS Auto Mode.
+    finding = replace(finding, controls=("NET-DNS-012",))
+    pods = (pod for pod in inventory.pods if (pod.region, pod.namespace) == (region.name, plan.dns.namespace))
+    if not any(component_of(pod.labels) in ("kube-dns", "coredns") for pod in pods):
+        observed = "the cluster has no DNS Service or pod, so only queries can show a resolver at that address"
+        return Findings(gaps=[replace(finding, observed=observed, cause=None)])
+    text = f"Create the Service {'/'.join(DNS_SERVICE)} in {region.name} again, at the kubelets' `clusterDNS`."
+    cause = "the cluster's pods, and the DNS servers of the other clusters, send their queries to it"
+    fix = Fix(FixKind.MISSING_SERVICE, text)
+    return Findings(violations=[replace(finding, cause=cause, layer=Layer.AVAILABILITY, advice=fix)])
 
 
 @requirement("NET-ADDR-008")

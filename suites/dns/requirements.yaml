@@ -66,7 +66,7 @@ requirements:
     causes: [dns-failure, NET-POD-008]
 
   NET-DNS-004:
-    title: The DNS configuration parses, and the DNS servers are Ready and log no CoreDNS configuration error.
+    title: The DNS configuration parses, and the DNS servers are Ready, accept it and are behind their Services.
     severity: critical
     ground: proven
     confirm: dns-servers
@@ -74,13 +74,15 @@ requirements:
       observation: >-
         Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount. Validates it
         for each running CoreDNS release. Reads the status and the last 2000 log lines of the pods that the Service at
-        `regions[].dns_address` selects. The logs of kube-dns are not read.
+        `regions[].dns_address` selects. The logs of kube-dns are not read. Compares the selector and the ports of that
+        Service, and of those to which other clusters forward, with the pods and the Corefile.
       met: >-
         The Corefile has no fatal error. Every cluster has DNS pods; all are Ready and have logged no configuration
         error or loop since their last start or reload. Non-fatal problems produce remarks.
       violated: >-
         The Corefile has a fatal error, a ConfigMap that a DNS pod requires does not exist, a cluster has no DNS pod, or
-        a pod is not Ready or logs such an error.
+        a pod is not Ready or logs such an error. Or a Service selects no pod, lacks a port that is queried, or targets
+        one on which CoreDNS does not listen.
       inconclusive: A configuration, an imported file or a log could not be read.
     next_check: >-
       Read that line, and the log of a DNS pod. Running servers keep their previous configuration, but new ones cannot

@@ -31,7 +31,12 @@ from meshproof.analysis.dns.coredns import (
     unmodeled_source,
     zone_forwards,
 )
-from meshproof.analysis.dns.corrections import check_node_port, forwarding_advice, upstreams_of
+from meshproof.analysis.dns.corrections import (
+    check_node_port,
+    clients_of_current_upstreams,
+    forwarding_advice,
+    upstreams_of,
+)
 from meshproof.analysis.dns.forwarding import (
     RemoteForward,
     all_corefiles,
@@ -43,6 +48,7 @@ from meshproof.analysis.dns.forwarding import (
     trace_from_pod,
     untested_without_zones,
 )
+from meshproof.analysis.dns.services import service_faults, service_setting
 from meshproof.analysis.dns.zones import (
     DEFINITIVE_RCODES,
     cluster_domain_of,
@@ -55,6 +61,7 @@ from meshproof.analysis.dns.zones import (
 )
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.corefile import Corefile
+from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.reachability.localization import check_samples, regions_with_faulty_server
 from meshproof.model.advice import Kubectl, NextCheck
 from meshproof.model.facts import (
@@ -306,12 +313,14 @@ def test_forwarding_config_is_persistent(plan: Plan, dns: Dns) -> Verdict:
 
 @requirement("NET-DNS-004", skip_if=[_NO_SERVERS])
 def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
-    """Verify that the Corefile is valid and that the DNS servers are Ready and accept it (NET-DNS-004)."""
+    """Verify that the DNS servers are Ready, accept the Corefile, and are behind their Services (NET-DNS-004)."""
     found = _check_corefile_syntax(dns)
     found.remarks += _overwritten_zones(plan, dns)
     invalid = {region for region, corefile in all_corefiles(dns) if any(problem.fatal for problem in corefile.problems)}
     found.violations += _missing_config_maps(dns)
     found.violations += _clusters_without_servers(plan, dns)
+    for region in plan.regions:
+        found.violations += () if region.uses_cloud_dns else service_faults(plan, dns, region.name)
     found.violations += filter(None, (_server_finding(dns, server, invalid) for server in dns.servers))
     return conclude(
         expected="every Corefile is valid, and the DNS servers are Ready and log no rejection of it",
@@ -374,7 +383,7 @@ def _clusters_without_servers(plan: Plan, dns: Dns) -> Iterator[Finding]:
         yield Finding(
             ClusterRef(region),
             "pods behind the DNS Service",
-            "no DNS pods",
+            "the DNS Service selects no pod",
             layer=Layer.AVAILABILITY,
             advice=NextCheck(
                 f"Check that the Deployment {plan.dns.deployment} has pods, and that the DNS Service selects them.",
@@ -748,12 +757,18 @@ class _RemoteZone:
             return bool(self.explain_missing_forward().violations)
         if self._uses_intermediary(rule.forward) or not _frontends(self.plan, self.dns, self.owner):
             return False
+        if self._follows_file(rule.forward) or not upstreams_of(self.plan, self.dns, self.owner):
+            return False
         # With the owner's ClusterIP, what is missing may be the route to it.
         own = {(frontend.address, frontend.port) for frontend in self.dns.frontends if frontend.region == self.owner}
         targets = rule.forward.targets
         if any(target in own or _may_be_load_balancer(self.dns, self.owner, target[0]) for target in targets):
             return False
         return bool(targets) and all(_is_cluster_address(self.dns, address) for address, _ in targets)
+
+    def _follows_file(self, forward: Forward) -> bool:
+        """Return whether an upstream is the one that the environment file implies, whatever the Service has now."""
+        return self.plan.services_routed and (self.plan.region(self.owner).dns_address, DNS_PORT) in forward.targets
 
     def explain_missing_forward(self) -> Findings:
         """Report that `client` does not forward the zone: as a violation, or as inconclusive if it may be no fault."""
@@ -838,7 +853,7 @@ class _RemoteZone:
             address = self._check_upstream_address(path, rule.forward, target)
             found.remarks += address.remarks
             if address.violations:
-                found.violations += (self._with_upstream_advice(wrong) for wrong in address.violations)
+                found.violations += (self._with_upstream_advice(wrong, target) for wrong in address.violations)
                 continue
             query = _check_direct_query(path, rule.forward, direct.get((self.client, target), []))
             if self._is_closed_node_port(rule.forward):
@@ -866,7 +881,7 @@ class _RemoteZone:
         The IP of one of that region's DNS pods is only a remark if `forward` also lists a current address.
         """
         usable = {(frontend.address, frontend.port) for frontend in _frontends(self.plan, self.dns, self.owner)}
-        if not usable or target in usable:
+        if not usable or target in usable or (self._follows_file(forward) and self._is_planned_service(target)):
             return Findings()
         pods = {server.address for server in self.dns.servers if server.region == self.owner}
         if target[0] in pods and not usable.isdisjoint(forward.targets):
@@ -878,6 +893,12 @@ class _RemoteZone:
         if not _is_cluster_address(self.dns, target[0]) and _is_silent(self.dns, target):
             observed = "the upstream does not answer, and no Service describes it"
         return Findings(violations=[Finding(path, expected, observed)])
+
+    def _is_planned_service(self, target: tuple[IPv4Address, int]) -> bool:
+        """Return whether the target is port 53 of a Service at `dns_address`, whose ports NET-DNS-004 judges."""
+        address = self.plan.region(self.owner).dns_address
+        services = (service for service in self.dns.dns_services if service.region == self.owner)
+        return target == (address, DNS_PORT) and any(service.address == address for service in services)
 
     def _is_closed_node_port(self, forward: Forward) -> bool:
         """Return whether all upstreams are NodePorts of the owner, and no direct query to any of them is answered."""
@@ -892,9 +913,25 @@ class _RemoteZone:
         responses = (response for target in forward.targets for response in direct.get((self.client, target), []))
         return {response.outcome for response in responses} == {ProbeOutcome.DROPPED}
 
-    def _with_upstream_advice(self, finding: Finding) -> Finding:
+    def _with_upstream_advice(self, finding: Finding, target: tuple[IPv4Address, int]) -> Finding:
         if self.is_forwarded_wrongly():
             return _with_correction(self.plan, self.dns, self.client, finding)
+        clients = clients_of_current_upstreams(self.plan, self.dns, self.owner)
+        names = {
+            frontend.service
+            for frontend in _frontends(self.plan, self.dns, self.owner)
+            if frontend.address == target[0]
+        }
+        services = [each for each in self.dns.dns_services if each.region == self.owner and each.name in names]
+        if len(services) == 1 and not any(clients.values()) and not self.plan.services_routed:
+            (service,) = services
+            effect = f"lacks the port {target[1]}, to which {format_list(clients)} forward"
+            advice = NextCheck(
+                f"Compare the ports of the Service {service.name} in {self.owner} with that `forward`.",
+                Kubectl(self.owner, ("get", "service", service.name, "-o", "yaml"), service.namespace),
+            )
+            setting = service_setting(service, "spec.ports", effect) if len(clients) > 1 else None
+            return replace(finding, advice=advice, setting=setting)
         current = format_list(upstreams_of(self.plan, self.dns, self.owner))
         instead = f": the DNS of {self.owner} is at {current}" if current else ""
         text = f"Check whether that upstream is a resolver that is down, or a mistake{instead}."

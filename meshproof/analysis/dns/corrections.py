@@ -9,11 +9,13 @@ from collections.abc import Collection, Iterator
 from meshproof.analysis.dns.coredns import MAX_UPSTREAMS, Forward, ZoneForward, zone_forwards
 from meshproof.analysis.dns.forwarding import (
     forwards_to,
+    planned_forwards,
     remote_forward,
     remote_zone,
     server_corefiles,
     trace_from_pod,
 )
+from meshproof.analysis.dns.services import service_faults
 from meshproof.analysis.dns.stub_zones import (
     CUSTOM_CONFIG_MAP,
     NODE_PORT,
@@ -25,6 +27,7 @@ from meshproof.analysis.dns.zones import domain_owner, zone_namespace
 from meshproof.analysis.firewall_rules import check_rules
 from meshproof.analysis.kubectl import create_object, patch_object
 from meshproof.analysis.parsers.corefile import Position
+from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.model.advice import Advice, Fix, FixKind, Kubectl, NextCheck
 from meshproof.model.facts import Dns, DnsConfiguration, DnsFrontend, ProbeProtocol
 from meshproof.model.formatting import format_list, grouped
@@ -39,11 +42,14 @@ def upstreams_of(plan: Plan, dns: Dns, owner: str) -> list[str]:
     """Return the ADDRESS[:PORT] entries to which other clusters should forward the DNS zone of the region `owner`.
 
     If Services are not routed and nothing exposes the region's DNS, its nodes' addresses with `NODE_PORT` are assumed.
+    The result is empty if the Service from which it would be taken may be wrong itself.
     """
     if plan.services_routed:
         cluster_ip = plan.region(owner).dns_address
         exists = any((frontend.region, frontend.address) == (owner, cluster_ip) for frontend in dns.frontends)
         return [str(cluster_ip)] if exists else []
+    if _is_exposure_in_doubt(plan, dns, owner):
+        return []
     exposed = _exposed_frontends(dns, owner)
     preferred = [frontend for frontend in exposed if frontend.balancer] or exposed
     planned = [(address, NODE_PORT) for region, address in dns.nodes if region == owner]
@@ -67,6 +73,8 @@ def forwarding_advice(plan: Plan, dns: Dns, client: str, owners: Collection[str]
     upstreams = {owner: format_list(upstreams_of(plan, dns, owner), limit=MAX_UPSTREAMS) for owner in owners}
     if not (all(zones.values()) and all(upstreams.values())):
         return NextCheck(f"Check which zone {client} is to forward to {format_list(owners)}, and to which DNS servers.")
+    if errors := server_corefiles(dns)[client].errors:  # the restart would stop the servers that still run
+        return NextCheck(f"Check {errors[0].position} in {client} first: CoreDNS cannot load that configuration.")
     unexposed = [owner for owner in owners if _needs_service(plan, dns, owner)]
     sentences = [f"Expose the DNS pods of {owner} on the node port {NODE_PORT}." for owner in unexposed]
     forwards = "; and ".join(f"{zones[owner]} to {upstreams[owner]}" for owner in owners)
@@ -88,14 +96,40 @@ def _exposed_frontends(dns: Dns, region: str) -> list[DnsFrontend]:
     return [frontend for frontend in frontends if frontend.protocol is ProbeProtocol.UDP]
 
 
+def clients_of_current_upstreams(plan: Plan, dns: Dns, owner: str) -> dict[str, bool]:
+    """Return, for each region that forwards the zone of `owner` to its addresses, whether a Service has that port."""
+    current = {(frontend.address, frontend.port) for frontend in dns.frontends if frontend.region == owner}
+    addresses = {address for address, _ in current} | {address for region, address in dns.nodes if region == owner}
+    return {
+        client.name: not current.isdisjoint(rule.forward.targets)
+        for client, other, rule in planned_forwards(plan, dns)
+        if other.name == owner and any(address in addresses for address, _ in rule.forward.targets)
+    }
+
+
+def _is_exposure_in_doubt(plan: Plan, dns: Dns, owner: str) -> bool:
+    """Return whether a DNS Service of `owner` is faulty, or is contradicted by every cluster that forwards to it.
+
+    The environment file has no node port, so only a second cluster can tell a wrong Corefile from a wrong Service.
+    """
+    services = [service for service in dns.dns_services if service.region == owner]
+    names = {frontend.service for frontend in _exposed_frontends(dns, owner)}
+    for service in services:
+        has_dns_node_port = any(port.node_port for port in service.ports if port.port == DNS_PORT)
+        if has_dns_node_port and (service.unselected or not names):
+            return True
+    clients = clients_of_current_upstreams(plan, dns, owner)
+    return any(service_faults(plan, dns, owner)) or (bool(clients) and not any(clients.values()))
+
+
 def _needs_service(plan: Plan, dns: Dns, owner: str) -> bool:
     is_known = any(region == owner for region, _ in dns.nodes)
     return is_known and not plan.services_routed and not _exposed_frontends(dns, owner)
 
 
 def _create_service(plan: Plan, dns: Dns, owner: str) -> Kubectl:
-    ports = (config.port for config in dns.configurations if config.region == owner)
-    return create_object(owner, node_port_service(plan.dns.namespace, next(ports, 53)))
+    corefile = server_corefiles(dns).get(owner)
+    return create_object(owner, node_port_service(plan.dns.namespace, corefile.port if corefile else DNS_PORT))
 
 
 def _zone_to_forward(plan: Plan, dns: Dns, client: str, owner: str) -> str:
@@ -129,7 +163,7 @@ def _correct_zone(plan: Plan, dns: Dns, config: DnsConfiguration, owner: str, fi
         return False  # the zone has a block already, or NodeLocal DNSCache sends its queries elsewhere
     if typo := _mistyped_zone(plan, dns, client, owner, zone):
         return _edit_line(files, typo.address.position, rf"(?<![\w.-]){re.escape(typo.zone)}(?![\w-])", zone)
-    _add_block(files, config, zone, server_block(zone, upstreams, config.port))
+    _add_block(files, config, zone, server_block(zone, upstreams, server_corefiles(dns)[client].port))
     return True
 
 

@@ -58,10 +58,24 @@ class RemoteForward:
 
 
 def load_configuration(config: DnsConfiguration, versions: Sequence[Version] = ()) -> Corefile:
-    """Return the Corefile of CoreDNS, or its equivalent for kube-dns."""
+    """Return the Corefile of CoreDNS, or its equivalent for kube-dns.
+
+    Its `port` is the Service's target if CoreDNS listens there. A wrong target is no standard for the server blocks.
+    """
     if config.kube_dns_domain:
         return with_stub_domains(kube_dns_corefile(config.kube_dns_domain), config.files)
-    return replace(load_corefile(config.files, versions, config.mounts, config.default_port), port=config.port)
+    corefile = load_corefile(config.files, versions, config.mounts, config.default_port)
+    ports = listening_ports(corefile)
+    return replace(corefile, port=config.port if config.port in ports or not ports else ports[0])
+
+
+def listening_ports(corefile: Corefile) -> list[int]:
+    """Return the ports on which CoreDNS serves plain DNS, that of the cluster's names first; [] if unknown."""
+    if corefile.errors or corefile.unread:
+        return []
+    blocks = sorted(corefile.blocks, key=lambda block: not block.all("kubernetes"))
+    addresses = (address for block in blocks for address in block.addresses if address.scheme == "dns")
+    return list(dict.fromkeys(address.port for address in addresses))
 
 
 @cached_on_facts

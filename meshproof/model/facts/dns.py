@@ -74,6 +74,38 @@ class DnsFrontend:
 
 
 @dataclass(frozen=True)
+class DnsServicePort:
+    """An entry of a DNS Service's `spec.ports`.
+
+    Attributes:
+        target: the number of the pods' port; its name if no DNS pod has a port of that name.
+    """
+
+    protocol: str
+    port: int
+    target: int | str
+    node_port: int | None = None
+
+
+@dataclass(frozen=True)
+class DnsService:
+    """A Service that selects a cluster's DNS pods, or that has the port 53 in their namespace and selects no pod.
+
+    Attributes:
+        unselected: the DNS pods, if the Service selects no pod.
+    """
+
+    region: str
+    namespace: str
+    name: str
+    address: IPv4Address | None
+    selector: tuple[tuple[str, str], ...]
+    ports: tuple[DnsServicePort, ...]
+    balancers: tuple[IPv4Address, ...] = ()
+    unselected: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
 class DatabaseService:
     """A Service of the database.
 
@@ -254,3 +286,5 @@ class Dns(FactFamily):
 
     missing_config_maps: tuple[tuple[str, str], ...] = ()
     """(region, NAMESPACE/NAME) of the ConfigMaps that a DNS pod requires, and that do not exist."""
+
+    dns_services: tuple[DnsService, ...] = ()

@@ -8,11 +8,13 @@ from ipaddress import IPv4Address
 
 from meshproof.analysis.parsers.corefile import normalize_dns_name
 from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import service_selects
 from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.kube.objects import is_ready
 from meshproof.kube.pods import has_terminated
 from meshproof.model.cidr import cluster_ipv4
 from meshproof.model.facts import DnsConfiguration
+from meshproof.model.facts.dns import DnsService, DnsServicePort
 from meshproof.model.plan import CLUSTER_DOMAIN, DnsPlan
 from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.runtime.deploy import ipv4_of
@@ -51,7 +53,8 @@ class ClusterDns:
 
     Attributes:
         address: the ClusterIP; None if no Service was found, in which case the conventional names are assumed.
-        port: the container port that port 53 of the Service targets.
+        pods: if the Service selects none, the DNS servers in its namespace.
+        port: the container port that UDP port 53 of the Service targets.
     """
 
     namespace: str
@@ -60,6 +63,11 @@ class ClusterDns:
     selector: Mapping[str, str]
     pods: tuple[KubeObject, ...]
     port: int = DNS_PORT
+
+    @property
+    def is_selected(self) -> bool:
+        """Whether the DNS Service selects any of the pods."""
+        return any(self.selector.items() <= _labels(pod).items() for pod in self.pods)
 
     def is_behind(self, service: KubeObject) -> bool:
         """Return whether a Service selects the DNS pods."""
@@ -84,7 +92,7 @@ class ClusterDns:
 
 
 def find_cluster_dns(cluster: Cluster, address: IPv4Address | None = None) -> ClusterDns:
-    """Find the Service on port 53 with this ClusterIP, or else the one marked as cluster DNS. Raises ApiError."""
+    """Find the Service with this ClusterIP, or else the one marked as cluster DNS. Raises ApiError."""
     services = [service for service in cluster.items("/api/v1/services") if _is_dns_service(service, address)]
     services.sort(
         key=lambda service: (cluster_ipv4(service["spec"]) != address, service["metadata"]["name"] != "kube-dns")
@@ -98,28 +106,71 @@ def find_cluster_dns(cluster: Cluster, address: IPv4Address | None = None) -> Cl
         and selector.items() <= _labels(pod).items()
         and not has_terminated(pod)
     )
-    return ClusterDns(
-        namespace, metadata.get("name", "kube-dns"), cluster_ipv4(spec), selector, pods, _target_port(spec, pods)
-    )
+    if services and not pods:
+        pods = tuple(pod for pod in cluster.items("/api/v1/pods") if _is_server(pod, namespace))
+    ports = sorted(_service_ports(spec, pods), key=lambda entry: entry.protocol != "UDP")
+    targets = (entry.target for entry in ports if entry.port == DNS_PORT and isinstance(entry.target, int))
+    name = metadata.get("name", "kube-dns")
+    return ClusterDns(namespace, name, cluster_ipv4(spec), selector, pods, next(targets, DNS_PORT))
 
 
-def _target_port(service_spec: KubeObject, pods: Iterable[KubeObject]) -> int:
-    """Return the port on which the DNS pods listen, such as 53 or 1053. A Service targets it by number or by name."""
-    targets = (port.get("targetPort", DNS_PORT) for port in service_spec.get("ports") or () if port["port"] == DNS_PORT)
-    target = next(targets, DNS_PORT)
+def _is_server(pod: KubeObject, namespace: str) -> bool:
+    if pod["metadata"]["namespace"] != namespace or has_terminated(pod):
+        return False
+    runs_coredns = "coredns" in server_container(pod).get("image", "") and bool(server_flag(pod, "conf"))
+    return runs_coredns or DEFAULT_SELECTOR.items() <= _labels(pod).items()
+
+
+def _service_ports(service_spec: KubeObject, pods: Iterable[KubeObject]) -> Iterator[DnsServicePort]:
+    """Yield the ports of a Service, which targets those of `pods` by number or by name."""
     containers = (container for pod in pods for container in pod["spec"].get("containers") or ())
     named = {
-        port.get("name"): port["containerPort"] for container in containers for port in container.get("ports") or ()
+        (port.get("name"), port.get("protocol", "TCP")): port["containerPort"]
+        for container in containers
+        for port in container.get("ports") or ()
     }
-    return target if isinstance(target, int) else int(named.get(target, DNS_PORT))
+    for port in service_spec.get("ports") or ():
+        protocol, target = port.get("protocol", "TCP"), port.get("targetPort", port["port"])
+        yield DnsServicePort(protocol, port["port"], named.get((target, protocol), target), port.get("nodePort"))
 
 
 def _is_dns_service(service: KubeObject, address: IPv4Address | None) -> bool:
     spec = service["spec"]
     if not spec.get("selector") or not (cluster_ip := cluster_ipv4(spec)):
         return False
+    if service["metadata"]["name"] in SERVICE_NAMES and cluster_ip == address:
+        return True  # even with a wrong port
     marked = service["metadata"]["name"] in SERVICE_NAMES or "kubernetes.io/cluster-service" in _labels(service)
-    return (cluster_ip == address or marked) and any(port["port"] == DNS_PORT for port in spec.get("ports") or ())
+    return (cluster_ip == address or marked) and _has_dns_port(service)
+
+
+def _has_dns_port(service: KubeObject) -> bool:
+    return any(port["port"] == DNS_PORT for port in service["spec"].get("ports") or ())
+
+
+def read_dns_service(
+    region: str, service: KubeObject, dns: ClusterDns, pods: Sequence[KubeObject]
+) -> DnsService | None:
+    """Convert a Service that leads to the DNS pods, or seems meant to; return None for any other.
+
+    `pods` are all of the cluster. The result lacks the addresses of load balancers.
+    """
+    metadata, spec = service["metadata"], service["spec"]
+    if metadata["namespace"] != dns.namespace or not spec.get("selector"):
+        return None
+    local = (pod for pod in pods if pod["metadata"]["namespace"] == dns.namespace and not has_terminated(pod))
+    is_idle = not any(service_selects(service, pod) for pod in local)
+    if not (dns.is_behind(service) or (is_idle and _has_dns_port(service))):
+        return None
+    return DnsService(
+        region,
+        dns.namespace,
+        metadata["name"],
+        cluster_ipv4(spec),
+        tuple(sorted(spec["selector"].items())),
+        tuple(_service_ports(spec, dns.pods)),
+        unselected=tuple(pod["metadata"]["name"] for pod in dns.pods if is_idle),
+    )
 
 
 def find_node_cache(pods: Iterable[KubeObject]) -> KubeObject | None:

@@ -42,7 +42,7 @@ from meshproof.model.facts import (
     SampleKind,
     ServiceSample,
 )
-from meshproof.model.facts.dns import PodDnsSpec
+from meshproof.model.facts.dns import DnsService, PodDnsSpec
 from meshproof.model.facts.gap import Confirmation
 from meshproof.model.fleet import Capability, VantageKind
 from meshproof.model.formatting import NodeKey
@@ -59,6 +59,7 @@ from meshproof.probes.observers.dns.discovery import (
     find_node_cache,
     kube_dns_domain,
     read_configuration,
+    read_dns_service,
     read_mounted_configuration,
     server_container,
 )
@@ -151,6 +152,7 @@ class DnsObjects:
     gaps: tuple[Gap, ...] = ()
     owners: tuple[AddressOwner, ...] = ()
     missing_config_maps: tuple[tuple[str, str], ...] = ()
+    dns_services: tuple[DnsService, ...] = ()
 
     @property
     def active_servers(self) -> list[DnsServer]:
@@ -160,8 +162,8 @@ class DnsObjects:
 
     @property
     def has_no_endpoints(self) -> bool:
-        """Whether cluster DNS is a Service, none of whose pods is Ready."""
-        return bool(self.dns.address) and not any(server.ready for server in self.servers)
+        """Whether cluster DNS is a Service that selects no Ready pod."""
+        return bool(self.dns.address) and not (self.dns.is_selected and any(server.ready for server in self.servers))
 
 
 def _rules(scope: RbacScope) -> list[RbacRule]:
@@ -189,7 +191,7 @@ def observe_dns(clusters: Clusters, probe_set: ProbeSet) -> Dns:
     unasked = unserved | lost_regions(clusters.unreachable)
     paths = (path for path in paths if unasked.isdisjoint((path.sample.source[0], path.sample.zone)))
     gaps += (
-        Gap(region, "samples of DNS queries", "not attempted: no DNS pod is Ready", ("samples",))
+        Gap(region, "samples of DNS queries", "not attempted: the DNS Service has no Ready pod", ("samples",))
         for region in sorted(unserved)
     )
     with ThreadPoolExecutor(max_workers=5, thread_name_prefix="dns") as pool:
@@ -222,7 +224,7 @@ def observe_dns(clusters: Clusters, probe_set: ProbeSet) -> Dns:
 
 
 def _regions_without_servers(plan: Plan, by_region: Mapping[str, DnsObjects]) -> set[str]:
-    """Return the regions that have no Ready DNS pod, except those that use Cloud DNS.
+    """Return the regions whose DNS Service has no Ready pod, except those that use Cloud DNS.
 
     DNS queries for these regions are sent once, and are not repeated to measure a failure rate.
     """
@@ -251,6 +253,7 @@ def merge_objects(by_region: Mapping[str, DnsObjects]) -> Dns:
         frontends=tuple(frontend for objects in regions for frontend in objects.frontends),
         gaps=tuple(gap for objects in regions for gap in objects.gaps),
         missing_config_maps=tuple(missing for objects in regions for missing in objects.missing_config_maps),
+        dns_services=tuple(service for objects in regions for service in objects.dns_services),
         nodes=tuple(
             (node.region, node.internal_ip) for objects in regions for node in objects.nodes if node.internal_ip
         ),
@@ -267,7 +270,8 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
     dns = find_cluster_dns(cluster, plan.region(cluster.region).dns_address)
     if plan.region(cluster.region).uses_cloud_dns:
         dns = replace(dns, pods=())  # no pod queries them
-    servers, exposing = dns.pods, list(filter(dns.is_behind, services))
+    servers = dns.pods
+    exposing = [(item, fact) for item in services if (fact := read_dns_service(cluster.region, item, dns, pods))]
     missing_config_maps = []
     try:
         configuration, cache, gaps = _read_configurations(cluster, plan, dns, pods)
@@ -276,8 +280,13 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
         gaps = [Gap.of(cluster.region, "DNS configuration", error, ("configurations",))]
         if isinstance(error, MissingConfigMapError):
             missing_config_maps.append((cluster.region, error.name))
-    reload_s = reload_interval(load_configuration(configuration)) if configuration else RELOAD_S
-    balancers = {service["metadata"]["name"]: balancer_addresses(service) for service in exposing}
+    reload_s = RELOAD_S
+    if configuration:
+        corefile = load_configuration(configuration)
+        reload_s = reload_interval(corefile)
+        dns = dns if configuration.kube_dns_domain else replace(dns, port=corefile.port)
+    balancers = {service.name: balancer_addresses(item) for item, service in exposing}
+    dns_services = tuple(replace(service, balancers=tuple(balancers[service.name][0])) for _, service in exposing)
     logs = [_fetch_log_errors(cluster, pod, reload_s) for pod in servers]
     return DnsObjects(
         dns=dns,
@@ -288,15 +297,8 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
             read_server(cluster.region, pod, log if isinstance(log, tuple) else ())
             for pod, log in zip(servers, logs, strict=True)
         ),
-        frontends=tuple(
-            read_frontends(
-                cluster.region,
-                exposing,
-                nodes,
-                {name: addresses for name, (addresses, _) in balancers.items()},
-                dns.port,
-            )
-        ),
+        dns_services=dns_services,
+        frontends=tuple(read_frontends(dns_services, nodes, dns.port)),
         services=tuple(
             read_service(cluster.region, service)
             for service in services
@@ -427,16 +429,9 @@ def read_server(region: str, pod: KubeObject, errors: tuple[str, ...]) -> DnsSer
 
 
 def read_frontends(
-    region: str,
-    services: Iterable[KubeObject],
-    nodes: Iterable[KubeObject],
-    balancers: Mapping[str, Sequence[IPv4Address]],
-    server_port: int = DNS_PORT,
+    services: Iterable[DnsService], nodes: Iterable[KubeObject], server_port: int = DNS_PORT
 ) -> Iterator[DnsFrontend]:
-    """Yield the ClusterIPs, NodePorts and load balancers of `services`, which select the DNS pods.
-
-    `balancers` maps Service names to their load balancer addresses. The pods listen on `server_port`.
-    """
+    """Yield the ClusterIPs, NodePorts and load balancers of the DNS Services. The pods listen on `server_port`."""
     addresses = [
         address
         for node in nodes
@@ -444,20 +439,17 @@ def read_frontends(
         if entry["type"] == "InternalIP" and (address := parse_ipv4(entry["address"]))
     ]
     for service in services:
-        spec, name = service["spec"], service["metadata"]["name"]
-        for port in spec.get("ports") or []:
-            if (
-                port.get("targetPort", port["port"]) not in (server_port, "dns", "dns-tcp", "udp-53", "tcp-53")
-                and port["port"] != DNS_PORT
-            ):
+        frontend = partial(DnsFrontend, service.region, service.name)
+        for port in service.ports:
+            if port.protocol == "SCTP" or (port.target != server_port and port.port != DNS_PORT):
                 continue
-            protocol = ProbeProtocol(port.get("protocol", "TCP").lower())
-            if cluster_ip := cluster_ipv4(spec):
-                yield DnsFrontend(region, name, cluster_ip, port["port"], protocol, internal=True)
-            for address in addresses if port.get("nodePort") else ():
-                yield DnsFrontend(region, name, address, port["nodePort"], protocol, internal=False)
-            for address in balancers.get(name, ()):
-                yield DnsFrontend(region, name, address, port["port"], protocol, internal=False, balancer=True)
+            protocol = ProbeProtocol(port.protocol.lower())
+            if service.address:
+                yield frontend(service.address, port.port, protocol, internal=True)
+            if port.node_port:
+                yield from (frontend(address, port.node_port, protocol, internal=False) for address in addresses)
+            for address in service.balancers:
+                yield frontend(address, port.port, protocol, internal=False, balancer=True)
 
 
 def read_service(region: str, service: KubeObject) -> DatabaseService:

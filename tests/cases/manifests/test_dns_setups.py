@@ -78,11 +78,10 @@ def with_domains(rule, stubs):
 
 def with_port(target, zones, flags=""):
     """CoreDNS on port 1053. `zones` is the suffix of every zone in the Corefile."""
-    ports = [{"name": "unprivileged", "containerPort": 1053}]
+    ports = [{"name": f"high-{kind}", "containerPort": 1053, "protocol": kind} for kind in ("UDP", "TCP")]
     case = with_server(BASE, "coredns", f"-conf /dns/Corefile {flags}", {"/dns": {"name": "coredns"}}, ports=ports)
-    service = {
-        "spec": {"ports": [{"port": 53, "targetPort": target, "protocol": protocol} for protocol in ("UDP", "TCP")]}
-    }
+    targets = {kind: target if target == 1053 else f"{target}-{kind}" for kind in ("UDP", "TCP")}
+    service = {"spec": {"ports": [{"port": 53, "targetPort": targets[kind], "protocol": kind} for kind in targets]}}
     case = merged(case, {"objects": {"Service kube-system/kube-dns": service}})
     return with_data(case, "coredns", Corefile=COREFILE.replace(":53", zones))
 
@@ -133,10 +132,16 @@ SETUPS = {
     "import": (with_data(IMPORTING, "zones", **{"a.conf": ZONES}), "met", CONFIGURATION),
     "import-matches-nothing": (with_data(IMPORTING, "zones", **{"a.server": ZONES}), "violated", [1]),
     "target-port": (with_port(1053, ":1053"), "met", CONFIGURATION),
-    "named-target-port": (with_port("unprivileged", ":1053"), "met", CONFIGURATION),
+    "named-target-port": (with_port("high", ":1053"), "met", CONFIGURATION),
     "default-port-flag": (with_port(1053, "", "-dns.port=1053"), "met", CONFIGURATION),
-    "zones-on-an-unused-port": (with_port(1053, ":53", "-dns.port=1053"), "violated", [1]),
-    "zones-without-the-port": (with_port(1053, ""), "violated", [1]),
+    "zones-on-an-unused-port": (
+        with_data(with_port(1053, ""), "coredns", Corefile=COREFILE.replace(".:53", ".:1053")),
+        "violated",
+        [1],
+    ),
+    "all-blocks-on-an-unused-port": (with_port(1053, ":53", "-dns.port=1053"), "violated", [4]),
+    "all-blocks-without-the-port": (with_port(1053, ""), "violated", [4]),
+    "a-wrong-target-hides-no-block": (with_port(1053, ""), "met", [1, 2]),
     "grpc": (with_plugin("grpc . 192.0.2.1"), "inconclusive", [1]),
     "grpc-for-another-zone": (with_plugin("grpc example.org 192.0.2.1"), "violated", [1]),
     "remote-api-server": (with_plugin("kubernetes {\n kubeconfig /remote\n }"), "inconclusive", [1]),
