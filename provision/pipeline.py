@@ -95,7 +95,7 @@ class Pipeline:
                 f"this environment exists (run {', '.join(sorted(others))}), but its keys are not in {self.state.path}",
                 where=self.environment.name,
                 cause="it was provisioned from another machine",
-                remedy="copy that directory from there, use another name, or run `meshproof provision down FILE`",
+                remedy="copy that directory from there, use another name, or delete it with `down FILE --force`",
             )
         if run and existing:
             self._require_resumable(run, existing)
@@ -135,18 +135,35 @@ class Pipeline:
         install_addons(self.environment, self.handles, self.state.path, self.runner)
         self.state.write_run(replace(run, ready=True))
 
-    def down(self, only: ProvisioningRun | None = None) -> list[ManagedResource]:
-        """Delete one run, or all runs of this environment, then the local state. Return the deleted resources."""
+    def down(self, only: ProvisioningRun | None = None, *, force: bool = False) -> list[ManagedResource]:
+        """Delete the run that the local state names, then that state. Return the deleted resources.
+
+        A name proves no ownership: two people can use the same file in one account.
+
+        Args:
+            only: delete this run instead, and disregard all others.
+            force: delete all runs that have this environment's name.
+
+        Raises:
+            ProvisionError: resources are left, also those of another run of this name.
+        """
         found, errors = _partial_list(self.resources)
-        existing = [
-            resource
-            for resource in found
-            if resource.environment == self.plan.name and (only is None or resource.run == only.id)
-        ]
-        if run := self.state.read_run():
+        run = self.state.read_run()
+        own = only or run
+        named = [resource for resource in found if resource.environment == self.plan.name]
+        existing = [resource for resource in named if force or (own and resource.run == own.id)]
+        if run:
             self.state.write_run(replace(run, ready=False))
-        self._delete(existing, errors, "down")
+        self._delete(existing, errors, "down FILE --force" if force else "down FILE")
         self.state.clear()
+        if not only and (others := {resource.run for resource in named} - {resource.run for resource in existing}):
+            outcome = f"only run {existing[0].run} was deleted" if existing else "nothing was deleted"
+            raise ProvisionError(
+                f"run {', '.join(sorted(others))} has this name, but no state in {self.state.path}; {outcome}",
+                where=self.environment.name,
+                cause="another user or machine provisioned it, or the state was lost",
+                remedy="run `down` there; or, if nobody needs it, `meshproof provision down FILE --force`",
+            )
         return existing
 
     def reap(self, now: datetime, *, dry_run: bool = False) -> list[ManagedResource]:
@@ -161,7 +178,7 @@ class Pipeline:
         current = {resource.run for resource in existing if not resource.expired(now)}
         expired = [resource for resource in existing if resource.run not in current]
         if not dry_run:
-            self._delete(expired, errors, "reap")
+            self._delete(expired, errors, "reap FILE")
         elif errors:
             runs = sorted({f"{resource.environment} (run {resource.run})" for resource in expired})
             raise CompoundError(f"would delete {', '.join(runs) or 'nothing'}", errors)
@@ -210,7 +227,7 @@ class Pipeline:
             except ProvisionError as error:
                 errors.append(CompoundError(f"{name} (run {run_id}) is not completely deleted", [error]))
         if errors:
-            summary = f"resources are left, and may be billed; `meshproof {command} FILE` retries"
+            summary = f"resources are left, and may be billed; `meshproof provision {command}` retries"
             raise CompoundError(deleted + summary, errors)
 
     def _clusters(self, hosts: Mapping[str, tuple[Host, ...]]) -> list[ClusterSpec]:

@@ -1,4 +1,4 @@
-"""Local state of a provisioned environment: the run's id, keys, kubeconfigs and logs. `down` works without it."""
+"""Local state of a provisioned environment: the run's id, keys, kubeconfigs and logs."""
 
 import json
 import shutil
@@ -9,6 +9,7 @@ from pathlib import Path
 
 from filelock import FileLock, Timeout
 
+from meshproof.private_files import GITIGNORE, ignore_in_git
 from meshproof.provision.bootstrap.ssh import RemoteHost
 from meshproof.provision.cloud.tags import ENVIRONMENT_TAG, EXPIRES_TAG, OUTAGES_TAG, RUN_TAG, run_name
 from meshproof.provision.cluster_spec import Host
@@ -78,6 +79,7 @@ class StateDirectory:
         try:
             self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
             self.path.chmod(0o700)
+            ignore_in_git(self.path)
             lock = FileLock(self._lock, thread_local=False).acquire(blocking=False)
         except Timeout:
             raise ProvisionError(
@@ -100,7 +102,7 @@ class StateDirectory:
             raise ProvisionError(
                 f"cannot read the state: {error}",
                 where=str(self._run),
-                remedy="delete this file and run `meshproof provision down FILE`, which finds resources by their tags",
+                remedy="delete this file and run `meshproof provision down FILE --force`, which goes by tags",
             ) from None
 
     def write_run(self, run: ProvisioningRun) -> ProvisioningRun:
@@ -138,7 +140,7 @@ class StateDirectory:
     def clear(self) -> None:
         """Delete keys, kubeconfigs and the run. The logs stay: error messages point to them."""
         self._run.unlink(missing_ok=True)
-        for entry in set(self.path.iterdir()) - {self.logs, self._lock}:
+        for entry in set(self.path.iterdir()) - {self.logs, self._lock, self.path / GITIGNORE}:
             if entry.is_dir():
                 shutil.rmtree(entry)
             else:

@@ -44,7 +44,7 @@ def test_up_creates_what_plan_shows_and_down_leaves_nothing(site, monkeypatch):
 
     assert "nothing is left" in site.provision("down")
     assert not site.double.inventory()
-    assert {path.name for path in state.path.iterdir()} <= {"logs", "lock"}
+    assert {path.name for path in state.path.iterdir()} <= {"logs", "lock", ".gitignore"}
     assert "nothing to remove" in site.provision("down")
     assert "absent" in site.provision("status")
 
@@ -60,13 +60,25 @@ def test_provisioned_vpcs_conform_despite_unrelated_vpc_with_same_cidr(site, clo
     assert {name: verdict for name, verdict in judged.items() if verdict.outcome is not Outcome.MET} == {}
 
 
-def test_without_local_state_up_refuses_and_down_works(site):
+def test_without_local_state_up_refuses_and_down_needs_force(site):
     site.provision("up")
     shutil.rmtree(site.pipeline.state.path)
     assert "its keys are not in" in site.provision("up", status=4)
+    assert "nothing was deleted" in site.provision("down", status=4)
     site.assert_complete()
-    site.provision("down")
+    site.provision("down", "--force")
     assert not site.double.inventory()
+
+
+@aws_only
+def test_down_keeps_another_run_of_the_same_name(site):
+    site.provision("up")
+    run = site.pipeline.state.read_run()
+    other = replace(run, id="0badcafe")
+    site.double.add_foreign_network(other.tags | {"Name": other.name})
+    error = site.provision("down", status=4)
+    assert ("run 0badcafe has this name" in error, f"only run {run.id} was deleted" in error) == (True, True)
+    assert site.double.inventory() == {"vpc": 1}
 
 
 def test_reap_and_down_delete_only_managed_resources(site):

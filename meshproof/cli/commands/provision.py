@@ -14,6 +14,7 @@ import click
 from meshproof.cli.output import StatusLine, echo_tables, json_option
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.values import serialize_memory
+from meshproof.private_files import make_private_folder
 from meshproof.provision.addons.stage import (
     check_design,
     install_addons,
@@ -122,11 +123,12 @@ def status(file: str, as_json: bool) -> None:
 
 @provision.command()
 @click.argument("file", type=click.Path())
-def down(file: str) -> None:
-    """Delete every resource that is tagged as part of the environment of FILE."""
+@click.option("--force", is_flag=True, help="Also delete an environment of this name that was provisioned elsewhere.")
+def down(file: str, force: bool) -> None:
+    """Delete the environment of FILE that was provisioned from this machine."""
     pipeline = _load_pipeline(file)
     with pipeline.state.locked(), interrupt_on_termination():
-        deleted = Counter(resource.kind for resource in pipeline.down())
+        deleted = Counter(resource.kind for resource in pipeline.down(force=force))
     echo_tables(deleted, {pipeline.plan.name: "removed; nothing is left" if deleted else "nothing to remove"})
 
 
@@ -153,7 +155,7 @@ def addons(file: Path, state: Path) -> None:
         for region in environment.regions
     ]
     try:
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_private_folder(folder)
     except OSError as error:
         raise ProvisionError(f"cannot create the directory: {error.strerror}", where=f"--state {folder}") from None
     with StatusLine(environment.name) as line:
