@@ -20,6 +20,9 @@ NAMESPACE = "meshproof"
 ALLURE_PAGE = "allure/index.html"
 """The path of the Allure report. `meshproof report` builds it after the run, so no checksum covers it."""
 
+UPLOAD = ".upload"
+"""The file in which `meshproof nightly` notes the URL of the run's copy. It is empty while the upload is due."""
+
 
 def render_checksums(folder: Path, pending: Mapping[Path, bytes]) -> bytes:
     """Return SHA256SUMS for the folder as it will be once the `pending` files are written. Raises OSError.
@@ -106,7 +109,7 @@ def _digests(folder: Path, *, environment: bool) -> dict[str, str | None]:
             continue
         if path.is_symlink() or not (path.is_file() or path.is_dir()):
             digests[name] = None
-        elif path.is_file() and name not in (CHECKSUMS, SIGNATURE, ALLURE_PAGE):
+        elif path.is_file() and name not in (CHECKSUMS, SIGNATURE, ALLURE_PAGE, UPLOAD):
             with path.open("rb") as file:
                 digests[name] = hashlib.file_digest(file, "sha256").hexdigest()
     return digests

@@ -17,10 +17,11 @@ from meshproof.provision.extras import require_extra
 from meshproof.provision.provider import resolve_environment
 from meshproof.reporting.allure.page import build_allure
 from meshproof.reporting.errors import ReportError
-from meshproof.reporting.integrity import SIGNATURE, sign_checksums
+from meshproof.reporting.integrity import CHECKSUMS, SIGNATURE, UPLOAD, sign_checksums
 from meshproof.reporting.loader import COMPLIANCE_JSON, FinishedRun, load_run
 from meshproof.reporting.metrics import push_metrics
 from meshproof.reporting.s3 import upload_run
+from meshproof.storage.files import write_text
 from meshproof.storage.run_folder import has_environment_state, list_runs
 
 _MAX_RUN_S = 24 * 3600
@@ -36,7 +37,7 @@ _option = partial(click.option, show_envvar=True)
 @_option("--signing-key", type=_PATH, envvar="MESHPROOF_SIGNING_KEY", help="Sign the run with this SSH key.")
 @_option("--s3", metavar="URL", envvar="MESHPROOF_S3", help="Upload the run to s3://BUCKET/PREFIX.")
 @_option("--pushgateway", metavar="URL", envvar="MESHPROOF_PUSHGATEWAY", help="Push the metrics to this Pushgateway.")
-@_option("--retain", type=click.IntRange(1), metavar="N", help="Delete all but the environment's last N local runs.")
+@_option("--retain", type=click.IntRange(1), metavar="N", help="Keep the last N runs, and any not yet uploaded.")
 def nightly(file: str, arguments: tuple[str, ...], reports: Path, retain: int | None, **targets: Any) -> int:
     """Verify the environment as `run` does, then sign and publish the results, even if the gate fails.
 
@@ -72,6 +73,9 @@ def _publish(
     s3: str | None,
     pushgateway: str | None,
 ) -> None:
+    runs = list_runs(run.folder.parent, run.compliance.environment.name)
+    if s3:
+        _attempt(partial(write_text, run.folder / UPLOAD, ""))
     if allure:  # it can be built later from any copy of the run, so its failure does not fail the job
         _attempt(lambda: click.echo(f"Allure report: {build_allure(run)}"))
     succeeded = [
@@ -82,9 +86,22 @@ def _publish(
     if not all(succeeded):
         raise ReportError(f"publishing failed; the results are in {run.folder}, and no earlier run was deleted")
     needed = (run.folder.name, run.compliance.drift and run.compliance.drift.baseline)
-    for folder in list_runs(run.folder.parent, run.compliance.environment.name)[retain:] if retain else ():
-        if folder.name not in needed and not _in_use(folder):
+    expired = [folder for folder in runs[retain:] if retain and folder.name not in needed and not _in_use(folder)]
+    for folder in runs:
+        # A job that was killed before it could publish has left no note, and neither has version 0.3.0.
+        is_due = _awaits_upload(folder, default=bool(s3) and folder in expired and (folder / CHECKSUMS).exists())
+        if is_due and not (s3 and _attempt(partial(_upload, folder, s3))):
+            click.echo(f"kept, because it is not uploaded: {folder}", err=True)
+        elif folder in expired:
             shutil.rmtree(folder)
+
+
+def _awaits_upload(folder: Path, *, default: bool) -> bool:
+    """Return whether a job has noted that the run's upload is due; `default` if there is no note."""
+    try:
+        return not (folder / UPLOAD).read_bytes()
+    except OSError:
+        return default
 
 
 def _sign(folder: Path, key: Path) -> None:
@@ -94,7 +111,9 @@ def _sign(folder: Path, key: Path) -> None:
 
 def _upload(folder: Path, url: str) -> None:
     require_extra("aws")
-    click.echo(f"uploaded: {upload_run(folder.resolve(), url)}")
+    copy = upload_run(folder.resolve(), url)
+    write_text(folder / UPLOAD, f"{copy}\n")
+    click.echo(f"uploaded: {copy}")
 
 
 def _in_use(folder: Path) -> bool:
