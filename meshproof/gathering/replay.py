@@ -1,6 +1,5 @@
 """Recordings: `--record` saves the facts of a run, and `--replay` uses them as its source."""
 
-import shutil
 from collections.abc import Collection
 from dataclasses import replace
 from functools import cached_property
@@ -15,6 +14,7 @@ from meshproof.model.errors import MeshproofError, RequirementInconclusive
 from meshproof.model.facts import Outage, Policies
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import GapReason
+from meshproof.private_files import hand_back
 from meshproof.probes.observers.observer import families
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.provision.progress import Progress
@@ -134,21 +134,22 @@ class Recording:
 
 def record(run: Run, fleet: Fleet, folder: Path) -> None:
     """Save the facts of a run for ``--replay``, compressed, without cluster and database access details."""
-    folder.mkdir(parents=True, exist_ok=True)
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     handles = tuple(replace(handle, kubeconfig="", context=handle.region) for handle in fleet.clusters)
     identities = tuple(replace(identity, server=None, user=None) for identity in fleet.identities)
     sanitized = replace(
         fleet, clusters=handles, identities=identities, state_dir=None, vantage_points=(), database=None
     )
     write_text(folder / "fleet.json", to_json(sanitized))
-    (folder / "facts").mkdir(exist_ok=True)
+    (folder / "facts").mkdir(mode=0o700, exist_ok=True)
+    hand_back([folder, folder / "facts"])
     for stale in _recorded_files(folder / "facts"):  # they would mask families missing from this run
         stale.unlink()
     for facts in _recorded_files(run.facts):
         if facts.suffix == ".json":
             write_text(folder / "facts" / f"{facts.name}.gz", facts.read_text("utf-8"), verbatim=True)
         else:
-            shutil.copy(facts, folder / "facts" / facts.name)
+            write_files({folder / "facts" / facts.name: facts.read_bytes()})
 
 
 def _recorded_files(facts: Path) -> list[Path]:

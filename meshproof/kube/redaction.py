@@ -6,12 +6,12 @@ around them. Facts pass through here too, so a pattern must never match a label,
 
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from urllib.parse import quote
 
 MASK = "REDACTED"
 
-_VARIABLE = r"[A-Z0-9_]*(?:PASSWORD|PASSWD|PASSPHRASE|_PASS|_PWD|SECRET|TOKEN|_KEY|CREDENTIALS|LICENSE)"
+_VARIABLE = r"[A-Z0-9_]*(?:PASSWORD|PASSWD|PASSPHRASE|_PASS|SSHPASS|_PWD|SECRET|TOKEN|_KEY|CREDENTIALS|LICENSE)"
 _FLAG = r"--[\w.-]*(?:password|passphrase|token|client-secret|(?:api|access|secret|certificate)-key)"
 _QUOTED = r"""(?:"(?!\$)(?:[^"\\\n]|\\.)+"|'[^'\n]+')"""
 _VALUE = rf"""(?:{_QUOTED}|[^\s"'$=;&][^\s"';&]*)"""
@@ -41,6 +41,8 @@ _PATTERNS = tuple(
         (r"(?m:^)[ \t]*(?:token|client-key-data): ", r"[\w.+/=-]{16,}"),  # kubeconfig
         (r"(?m:^)[ \t]*password: ", r"[^\s\"'].*"),  # etcd client configuration
         (r"\bcurl [^\n]*?(?:-u|--user) [\"']?[^\s:]+:", _VALUE),
+        (r"\bsshpass (?:-\S+ |(?<=-[Pdf] )\S+ )*?-v?p ?", _VALUE),
+        (r"\bplink [^\n]*?-pw ", _VALUE),
         (r"(?i:password):? ", _QUOTED),  # BIRD, SQL
         (r"(?i:password|token|secret_?access_?key|client_?secret)[\"']: ?b?", _QUOTED),  # a mapping in a log line
         (r"(?m:^)[ \t]+(?:credentials|aws_access_key|secret|password) (?=\S+(?: \S+)?\n)", r".+"),  # Corefile
@@ -58,6 +60,7 @@ _HINTS = (
     "@",
     "sig=",
     "curl ",
+    "plink ",
     "signature=",
     "auth",
     "cookie",
@@ -102,6 +105,15 @@ def register_variables(variables: Mapping[str, str]) -> None:
     for name, value in variables.items():
         if re.fullmatch(_VARIABLE, name) and not value.startswith("/"):
             register(value)
+
+
+def credentials_in(command: Sequence[str]) -> set[str]:
+    """Return the arguments of a command line, and the parts of them, that its syntax shows to be credentials."""
+    line = " ".join(command)
+    parts = {match[2].strip("\"'") for pattern in _PATTERNS for match in pattern.finditer(line)}
+    # An argument can hold spaces and quotes, at which a pattern stops.
+    whole = {word for n, word in enumerate(command) if redact(" ".join([*command[:n], "x"])).endswith(f" {MASK}")}
+    return (parts | whole) - {""}
 
 
 def redact(text: str) -> str:

@@ -1,7 +1,7 @@
 """Serializable description of a running environment: its clusters, access details and capabilities."""
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import Enum
 from ipaddress import IPv4Address
@@ -230,14 +230,15 @@ class VantagePoint:
 
     Attributes:
         name: the node name, or a display name for reports.
-        command: the argv prefix that runs a command there ("ssh", "-o", ..., "host"); empty for the runner.
+        command: the argv prefix that runs a command there ("ssh", "-o", ..., "host"); empty for the runner. It can
+            hold a password.
         region: set for nodes and routers only.
         address: its source address, if known. Targets may see another one after SNAT.
     """
 
     kind: VantageKind
     name: str
-    command: tuple[str, ...]
+    command: tuple[str, ...] = field(repr=False)
     region: str = ""
     address: IPv4Address | None = None
 

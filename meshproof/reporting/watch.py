@@ -15,6 +15,7 @@ from meshproof.reporting.outages import REPORTS, write_report
 from meshproof.reporting.unreachable import with_unreachable
 from meshproof.storage.evidence import EvidenceRecord, describe_file
 from meshproof.storage.facts import OUTAGE_PREFIX, facts_file, write_facts
+from meshproof.storage.fleet import write_fleet
 from meshproof.storage.manifest import write_manifest
 from meshproof.storage.run_folder import Run
 from meshproof.storage.selection import SelectedCheck
@@ -25,7 +26,7 @@ def write_records(run: Run, fleet: Fleet, records: Sequence[Outage]) -> tuple[Ev
 
     Return the evidence records of the files, except for fleet.json.
     """
-    write_facts(run.fleet, fleet)
+    write_fleet(run, fleet)
     paths = []
     for record in records:
         path = facts_file(run.facts, OUTAGE_PREFIX + record.name)

@@ -14,6 +14,7 @@ from meshproof.reporting.markdown import render_markdown, render_summary
 from meshproof.reporting.metrics import render_metrics
 from meshproof.storage.facts import remove_markers
 from meshproof.storage.files import write_files
+from meshproof.storage.run_folder import hand_back_run
 
 JUNIT = Path("junit.xml")
 ALLURE_RESULTS = Path("allure-results")
@@ -44,6 +45,7 @@ def write_results(run: FinishedRun, reports: Mapping[Path, bytes]) -> None:
         # Last, because it marks the run as finished.
         files[run.folder / COMPLIANCE_JSON] = f"{run.compliance.model_dump_json(indent=2)}\n".encode()
         _write({run.folder / CHECKSUMS: render_checksums(run.folder, files), **files})
+        hand_back_run(run.folder)
 
 
 def restore_reports(run: FinishedRun) -> None:

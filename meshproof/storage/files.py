@@ -1,4 +1,4 @@
-"""Atomic file writes with credentials redacted. A path that ends in .gz is compressed with gzip."""
+"""Atomic writes of private files, with credentials redacted. A path that ends in .gz is compressed with gzip."""
 
 import errno
 import gzip
@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TypeGuard
 
 from meshproof.kube.redaction import redact
+from meshproof.private_files import hand_back, open_private
 
 
 def write_json(path: Path, data: object) -> None:
@@ -26,12 +27,17 @@ def write_text(path: Path, text: str, *, verbatim: bool = False) -> None:
     write_files({path: content})
 
 
-def write_files(files: Mapping[Path, bytes]) -> None:
-    """Write files verbatim, to temporary names first, so that a full disk (OSError) leaves all of them unchanged."""
+def write_files(files: Mapping[Path, bytes], *, private: bool = True) -> None:
+    """Write files verbatim, to temporary names first, so that a full disk (OSError) leaves all of them unchanged.
+
+    They have mode 0600 if `private`, and otherwise follow the umask.
+    """
     staged = {path: path.with_name(f".{path.name}.{secrets.token_hex(4)}") for path in files}
     try:
         for path, scratch in staged.items():
-            scratch.write_bytes(files[path])
+            with open(scratch, "wb", opener=open_private if private else None) as file:
+                file.write(files[path])
+        hand_back(staged.values())
         for path, scratch in staged.items():
             scratch.replace(path)
     except OSError as error:

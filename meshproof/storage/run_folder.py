@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
+from meshproof.private_files import hand_back, ignore_in_git
+
 MIN_FREE_BYTES = 5_000_000
 """The free disk space that a run needs: about the size of the smallest complete run."""
 
@@ -80,19 +82,31 @@ class Run:
 def begin_run(reports: Path, environment: str) -> Run:
     """Create a run folder under the absolute path `reports`, and point the `latest` symlink at it.
 
+    A run describes the network's weaknesses, so only its owner can open the folder, and Git ignores it.
+
     Raises:
         OSError: the directory is not writable, or its file system is nearly full.
     """
     started = datetime.now(UTC)
     name = f"{started:%Y%m%dT%H%M%SZ}-{environment}-{secrets.token_hex(3)}"
     run = Run(name, reports / name, started)
+    is_first = not reports.exists()
     for folder in (run.folder, run.facts, run.evidence, run.selection):
-        folder.mkdir(parents=True)
+        folder.mkdir(mode=0o700, parents=True)
     point_latest_at(run.folder)  # even on a full disk: the previous result must not pass for that of this run
     usage = shutil.disk_usage(reports)
     if usage.total and usage.free < MIN_FREE_BYTES:  # FUSE file systems may report no size
         raise OSError(errno.ENOSPC, f"the disk is full ({usage.free // 1000} kB free)")
+    ignore_in_git(run.folder)
+    if is_first:  # an existing directory may hold the user's own files
+        ignore_in_git(reports)
     return run
+
+
+def hand_back_run(folder: Path) -> None:
+    """Under sudo, give a finished run to the user who ran it. The state of a lab that is still up stays root's."""
+    state = folder / ENVIRONMENT if has_environment_state(folder) else None
+    hand_back([*(path for path in folder.rglob("*") if not (state and path.is_relative_to(state))), folder])
 
 
 def list_runs(reports: Path, environment: str) -> list[Path]:

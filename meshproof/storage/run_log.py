@@ -16,6 +16,7 @@ from meshproof.kube.redaction import redact, redact_log, register_variables
 from meshproof.model.bugs import Bug
 from meshproof.model.formatting import escape_controls
 from meshproof.model.resources import ResourceEvent
+from meshproof.private_files import open_private
 from meshproof.storage.run_folder import Run
 from meshproof.storage.serialization import from_json, to_json
 
@@ -72,7 +73,7 @@ class _AppendingHandler(logging.Handler):
     def __init__(self, path: Path, formatter: logging.Formatter) -> None:
         super().__init__()
         self.setFormatter(formatter)
-        self._file = path.open("ab", buffering=0)
+        self._file = open(path, "ab", buffering=0, opener=open_private)  # noqa: SIM115 - `close` closes it
 
     def emit(self, record: logging.LogRecord) -> None:
         with suppress(OSError, ValueError):  # a full disk or a closed log must not prevent a rollback

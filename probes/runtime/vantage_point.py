@@ -20,6 +20,7 @@ from pathlib import PurePath
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import DeadlineExceeded, ExecFailed
 from meshproof.kube.exec import ExecResult, StdoutHandler, describe_command, run_to_completion
+from meshproof.kube.redaction import MASK, credentials_in, register
 from meshproof.kube.retries import RequestPolicy
 from meshproof.logs import timed
 from meshproof.model.facts import ProbeOutcome
@@ -111,18 +112,22 @@ def _run(vantage_point: VantagePoint, argv: list[str], *, stdin: bytes, within: 
             start_new_session=True,
         )
     except OSError as error:
-        raise ExecFailed(f"{vantage_point.name}: {command[0]} cannot be run: {error.strerror}") from error
+        program = re.split(r"[\s=]", command[0])[0]  # the rest would be a whole command line, or a variable's value
+        raise ExecFailed(f"{vantage_point.name}: {program} cannot be run: {error.strerror}") from None
     try:
         stdout, stderr = process.communicate(stdin, within.total_seconds())
-    except subprocess.TimeoutExpired as error:
+    except subprocess.TimeoutExpired:  # its message quotes the command line, which can hold a password
         raise DeadlineExceeded(
             f"{vantage_point.name}: the command did not finish within {within.total_seconds():g} s"
-        ) from error
+        ) from None
     finally:
         if process.returncode is None:
             with suppress(ProcessLookupError, PermissionError):  # macOS: EPERM if only zombies are left
                 os.killpg(process.pid, signal.SIGKILL)
             process.communicate()
+    if vantage_point.kind is VantageKind.INTERNET:  # the user's own command, which may echo its arguments
+        for secret in sorted(credentials_in(vantage_point.command), key=len, reverse=True):
+            stderr = stderr.replace(register(secret).encode(), MASK.encode())
     if process.returncode == SSH_FAILED and uses_ssh(vantage_point):
         message = stderr[-400:].decode("utf-8", "replace").strip()
         outcome = ssh_port_outcome(vantage_point, message)

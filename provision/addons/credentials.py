@@ -8,6 +8,7 @@ from pathlib import Path
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from meshproof.model.plan import Cni, DatabasePlan, Plan
+from meshproof.private_files import ignore_in_git
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.files import write_secret
 from meshproof.provision.pki import LOOPBACK, CertificateAuthority, node_certificate_sans
@@ -37,6 +38,8 @@ def ensure_credentials(plan: Plan, certs: Path) -> None:
     Raises:
         ProvisionError: the existing certificates were issued for other namespaces or cluster domains.
     """
+    certs.mkdir(mode=0o700, parents=True, exist_ok=True)
+    ignore_in_git(certs)
     if plan.cni is Cni.CALICO_BGP:
         _create_once(
             certs / BGP_PASSWORD, lambda to: write_secret(to / BGP_PASSWORD.name, secrets.token_hex(24).encode())

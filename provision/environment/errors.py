@@ -109,7 +109,9 @@ def problem_from_pydantic(error: ErrorDetails, model: type[Section]) -> Problem:
             (*location, "kind"), *_not_one_of(error["ctx"]["tag"], list(PROVIDER_KINDS)), error["ctx"]["tag"]
         )
     what, advice = _describe(error, error["loc"], model)
-    return Problem(location, what, advice, None if error["type"] == "missing" else format_value(error["input"]))
+    may_be_secret = location[:1] == ("outside",) and location[1:] != ("address",)  # a command can hold a password
+    is_shown = error["type"] != "missing" and not may_be_secret
+    return Problem(location, what, advice, format_value(error["input"]) if is_shown else None)
 
 
 def _describe(error: ErrorDetails, location: Location, model: type[Section]) -> tuple[str, str]:

@@ -141,7 +141,9 @@ def _quote(excerpt: str, text: str) -> str:
     All of the excerpt is hidden, because a secret's extent is unknown in a file that cannot be parsed.
     """
     keys = set(re.findall(r"([\w-]+)[\"']?\s*[:=]", text)) | set(re.findall(r"[\w-]+", excerpt))
-    if any(map(_SECRET_KEY.match, keys - _NOT_SECRET)) or any(pattern.search(text) for pattern, _ in _SECRET_VALUES):
+    has_value = any(pattern.search(text) for pattern, _ in _SECRET_VALUES)
+    has_command = re.search(r"(?m)^[^#\n]*\bcommand\W*:", text)  # any argument of outside.command can be a password
+    if any(map(_SECRET_KEY.match, keys - _NOT_SECRET)) or has_value or has_command:
         return "(hidden: the file may hold a secret)"
     return format_value(excerpt)
 

@@ -20,7 +20,7 @@ from meshproof.provision.connection import connected
 from meshproof.provision.environment.errors import EnvironmentFileError, one_of
 from meshproof.provision.errors import ProvisionError
 from meshproof.reporting.gate import EXIT_UNDECIDED
-from meshproof.storage.files import describe_write_error, write_text
+from meshproof.storage.files import describe_write_error, write_files
 
 STDOUT = Path("-")
 
@@ -79,7 +79,7 @@ def init(
         if output == STDOUT:
             click.echo(draft.text, nl=False)
         else:
-            write_text(output.resolve(), draft.text, verbatim=True)
+            write_files({output.resolve(): draft.text.encode()}, private=False)
     except OSError as error:
         raise ProvisionError(describe_write_error(error, output)) from None
     file = "FILE" if output == STDOUT else shlex.quote(str(output))

@@ -7,6 +7,7 @@ import socket
 import stat
 import sys
 import time
+import traceback
 from datetime import timedelta
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -120,3 +121,31 @@ def test_retries_ssh_failure(tmp_path):
 def test_connect_errors_on_the_runner_are_classified(monkeypatch, error, outcome):
     monkeypatch.setattr(socket, "create_connection", Mock(side_effect=error))
     assert connect_from_runner([("127.0.0.1", 22)], 3)[0][0] is outcome
+
+
+@pytest.mark.parametrize(
+    "prefix",
+    [
+        ("sshpass", "-p", "c4nary"),
+        ("sshpass", "-v", "-P", "Passwort", "-pc4nary"),
+        ("sshpass", "-p", "$a 'b\" c4nary"),
+        ("env", "SSHPASS=c4nary", "sshpass", "-e"),
+        ("sh", "-c", "sshpass -p 'a c4nary' ssh host"),
+        ("plink", "-batch", "-pw", "c4nary"),
+        ("proxy", "--password", "c4nary"),
+    ],
+)
+def test_password_that_the_outside_command_echoes_is_masked(tmp_path, prefix):
+    failing = program(tmp_path, "failing", 'printf "%s\\n" "$@" >&2; exit 255')
+    with pytest.raises(ExecFailed, match="ssh\nhost") as error:
+        run(VantagePoint(VantageKind.INTERNET, "outside", (failing, *prefix, "ssh", "host")), [], within=WITHIN)
+    assert "c4nary" not in str(error.value)
+
+
+@pytest.mark.parametrize("prefix", [("absent -x c4nary",), ("PIN=c4nary", "ssh"), ("sh", "-c", "read _ <$1", "c4nary")])
+def test_traceback_does_not_quote_the_outside_command(tmp_path, prefix):
+    os.mkfifo(tmp_path / "silent")
+    outside = VantagePoint(VantageKind.INTERNET, "outside", prefix)
+    with pytest.raises((ExecFailed, DeadlineExceeded)) as error:
+        run(outside, [str(tmp_path / "silent")], within=timedelta(milliseconds=10))
+    assert "c4nary" not in "".join(traceback.format_exception(error.value))
