@@ -304,6 +304,7 @@ class _TransferRequest(TypedDict):
 
 class TransferRequest(_TransferRequest, total=False):
     goal: float
+    goal_is_sustained: bool
     mss: int
     max_rate: int
     stall_timeout: float
@@ -319,6 +320,7 @@ class TransferRound(TypedDict):
     rate: float
     steady: float
     ceiling: float
+    sustained: float
     changed: int | None
     sender: dict[str, int]
     receiver: dict[str, int]

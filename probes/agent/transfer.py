@@ -26,18 +26,23 @@ PROGRESS_TICK = 0.02  # seconds; ACKs raise no event, so TCP_INFO is polled
 SLOW_ROUNDS = 2
 INITIAL_WINDOW = 14000  # bytes (RFC 6928)
 JIFFY = 0.005  # seconds; about the resolution of the kernel's busy time
-TCP_INFO_BYTES_ACKED = 120  # byte offset in struct tcp_info
+TCP_INFO_BYTES_ACKED, TCP_INFO_DELIVERY_RATE = 120, 160  # byte offsets in struct tcp_info
 
 
 def transfer(operation: TransferRequest, deadline: float) -> TransferResult:
     """Repeat a bulk TCP transfer until its rate reaches `goal`, at most `rounds` times. Raises OSError.
 
+    With `goal_is_sustained`, the rate that counts is `sustained`, and not that of the whole transfer.
     Load can only slow a transfer down, so the fastest one counts. Stop after `SLOW_ROUNDS` transfers if all would have
     missed `goal` even without the time spent waiting for a busy receiver.
     """
     rounds: list[TransferRound] = []
     goal = operation.get("goal") or float("inf")
-    while len(rounds) < operation["rounds"] and all(result["rate"] < goal for result in rounds):
+
+    def reaches_goal(result: TransferRound) -> bool:
+        return (result["sustained"] if operation.get("goal_is_sustained") else result["rate"]) >= goal
+
+    while len(rounds) < operation["rounds"] and not any(map(reaches_goal, rounds)):
         if len(rounds) >= SLOW_ROUNDS and all(result["ceiling"] < goal for result in rounds):
             break
         rounds.append(transfer_once(operation, deadline))
@@ -50,7 +55,8 @@ def transfer_once(operation: TransferRequest, deadline: float) -> TransferRound:
     Returns the `bytes` delivered, `seconds`, `retransmits` and the longest `stall`. If the transfer ends before the
     sink reports its count, acknowledged bytes are used: on a slow path, much of the data is still in the send buffer.
     The number of `changed` bytes is then None.
-    Also returns the fields of `ThroughputSample`: `rate`, `steady`, `ceiling`, `rtt`, `mss`, `sender` and `receiver`.
+    Also returns the fields of `ThroughputSample`: `rate`, `sustained`, `steady`, `ceiling`, `rtt`, `mss`, `sender` and
+    `receiver`.
     An `mss` in the operation limits the segment size, and a `max_rate` the bytes per second.
     """
     address, port, identity = operation["target"]
@@ -96,13 +102,19 @@ def transfer_once(operation: TransferRequest, deadline: float) -> TransferRound:
         "rtt": state["min_rtt_us"] / 1e6,
         "mss": mss,
         "rate": arrived / busy,
+        # Over a short round trip, a shaper's burst passes at any rate. `steady` spans the whole transfer.
+        "sustained": max(arrived / busy, min(progress.peak_rate, arrived / steady)),
         "steady": arrived / steady,
         "ceiling": arrived / max(steady - state["window_limited_us"] / 1e6, busy / 100),
     }
 
 
 class TransferProgress:
-    """The acknowledged bytes of a connection, and the longest interval without progress in seconds."""
+    """The acknowledged bytes of a connection, and the longest interval without progress in seconds.
+
+    `peak_rate` is the highest of the kernel's delivery rates that was read, in bytes per second. Each spans at least a
+    round trip, and is no higher than the rate at which its data was sent or acknowledged (net/ipv4/tcp_rate.c).
+    """
 
     def __init__(self, sock: socket.socket, stall_timeout: float | None) -> None:
         self.sock = sock
@@ -110,6 +122,7 @@ class TransferProgress:
         self.poll = select.poll()
         self.delay = SchedulingDelay()
         self.acked, self.last_ack, self.longest_stall = 0, time.monotonic(), 0.0
+        self.peak_rate = 0
 
     def wait_for(self, event: int, deadline: float) -> bool:
         """Wait for a poll event; return False on a stall or at the deadline."""
@@ -119,6 +132,7 @@ class TransferProgress:
             self.last_ack += self.delay.update(PROGRESS_TICK)  # ACKs may have arrived at any time during a delay
             now = time.monotonic()
             acked = tcp_info(self.sock, "Q", TCP_INFO_BYTES_ACKED)
+            self.peak_rate = max(self.peak_rate, tcp_info(self.sock, "Q", TCP_INFO_DELIVERY_RATE))
             self.longest_stall = max(self.longest_stall, now - self.last_ack)
             if acked > self.acked:
                 self.acked, self.last_ack = acked, now
@@ -129,9 +143,9 @@ class TransferProgress:
 
 
 def tcp_info(sock: socket.socket, struct_format: str, offset: int) -> int:
-    """Read one field of struct tcp_info (linux/tcp.h)."""
+    """Read one field of struct tcp_info (linux/tcp.h); 0 if the kernel lacks it."""
     info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 256)
-    return int(struct.unpack_from(struct_format, info, offset)[0])
+    return int(struct.unpack_from(struct_format, info.ljust(256, b"\0"), offset)[0])
 
 
 def read_sink_greeting(sock: socket.socket, identity: str) -> dict[str, int]:

@@ -331,16 +331,20 @@ requirements:
     method:
       observation: >-
         Sends 128 KiB over TCP for each node pair of NET-POD-015. If one has less than twice its limit, all pairs of the
-        same regions send 448 KiB, and up to 8 times more if that is too slow. The best transfer counts, without
-        TCP slow start and the time that either process waited for a CPU. The receiver compares every byte, and both
-        ends report the MSS, window scale, SACK and timestamps that they offered and got.
+        same regions send 448 KiB, and up to 8 times more if that is too slow. On a long path, a transfer has at least 4
+        times the budget's bytes per RTT, and a repeat 8 times. The best transfer counts, without the time that either
+        process waited for a CPU. The receiver compares every byte, and both ends report the MSS, window scale, SACK and
+        timestamps that they offered and got.
       met: >-
-        Every pair reaches `budgets.throughput_mbps` and, between regions, `budgets.peer_throughput_ratio` of the median
-        of the pairs with the same source and target region. Rewritten TCP options then produce a remark.
+        For at least a round trip, every pair delivers `budgets.throughput_mbps` and, between regions,
+        `budgets.peer_throughput_ratio` of the median of the pairs with the same source and target region. Rewritten TCP
+        options then produce a remark.
       violated: >-
-        At least two further transfers of a pair are slower, even without the time spent waiting for the receiver; a
-        rewritten window scale keeps a pair below its limit; or a byte arrives changed.
-      inconclusive: A transfer failed, the receiver read too slowly, or `traffic_limit` allowed no repetition.
+        At least two further transfers of a pair are slower, even without TCP slow start and the time spent waiting for
+        the receiver; a rewritten window scale keeps a pair below its limit; or a byte arrives changed.
+      inconclusive: >-
+        A transfer failed; the receiver or TCP slow start may have kept a pair below its limit; or `traffic_limit`
+        allowed no repetition.
     next_check: Check the traffic shaping (`tc qdisc`), link speed and bandwidth allowance there.
     remedy: >-
       Check the reported node or link for traffic shaping (`tc qdisc`), its link speed and its bandwidth allowance. For

@@ -203,7 +203,7 @@ def test_throughput_of_every_node(plan: Plan, performance: PathPerformance) -> V
         remarks=list(rewrite_remarks(fast)),
         gaps=[
             *gap_findings(performance.gaps, "throughput"),
-            *_undecided_places(samples, undecided),
+            *_undecided_places(samples, undecided, limits),
             *unmeasured_regions(plan, samples),
         ],
     )
@@ -219,28 +219,33 @@ def _pairs_below_limit(
         is_repeatedly_slow = sample.ceiling < limits[pair] and sample.transfers > 1
         if is_repeatedly_slow or window_limit(sample) < limits[pair]:
             slow.add(pair)
-        elif sample.steady < limits[pair]:
+        elif sample.proven < limits[pair]:
             undecided.add(pair)
     return slow, undecided
 
 
 def _describe_transfers(performance: PathPerformance, samples: Mapping[NodePair, ThroughputSample]) -> str:
-    rates = group_by_regions((pair, sample.rate) for pair, sample in samples.items())
+    rates = group_by_regions((pair, sample.proven) for pair, sample in samples.items())
     figures = "; ".join(
         f"{name}: lowest {_mbit(min(values))}, median {_mbit(median(values))} of {len(values)}"
         for name, values in rates.items()
     )
     compared = sum(payload.compared for payload in performance.payloads if not payload.pair.on_host)
-    return "with slow start, " + figures + describe_compared(compared)
+    return "delivered over a round trip or more, " + figures + describe_compared(compared)
 
 
 def _harmless_rewrites(fast: Iterable[ThroughputSample]) -> set[Rewrite]:
     return {rewrite for sample in fast for rewrite in rewrites(sample)}
 
 
-def _undecided_places(pairs: Iterable[NodePair], undecided: set[NodePair]) -> Iterator[Finding]:
-    for place in localize({pair: (pair in undecided, 1) for pair in pairs}):
-        yield Finding(place.name, "throughput", "slow, but not shown to be the path")
+def _undecided_places(
+    samples: Mapping[NodePair, ThroughputSample], undecided: set[NodePair], limits: Mapping[NodePair, float]
+) -> Iterator[Finding]:
+    for place in localize({pair: (pair in undecided, 1) for pair in samples}):
+        observed = "slow, but not shown to be the path"
+        if all(samples[pair].steady >= limits[pair] for pair in place.pairs):
+            observed = "no transfer reached its limit, but TCP slow start may be the reason"
+        yield Finding(place.name, "throughput", observed)
 
 
 def _throughput_findings(

@@ -122,7 +122,8 @@ class ThroughputSample:
 
     Attributes:
         rate: the throughput over the time in which data was in flight.
-        steady: the throughput without the round trips of TCP slow start.
+        sustained: the best throughput over at least one round trip, at most `steady`; 0 if it was not measured.
+        steady: the throughput without the round trips of TCP slow start. It is an estimate, and proves no rate.
         ceiling: `steady` without the time spent waiting for the receiver to read. The path itself is not faster.
         stalled: no transfer delivered a full-size segment.
         rtt: the lowest RTT of the fastest transfer, in seconds. `mss` and `size` are its segment and total bytes.
@@ -140,6 +141,12 @@ class ThroughputSample:
     size: int = 0
     sender: TcpEnd | None = None
     receiver: TcpEnd | None = None
+    sustained: float = 0.0
+
+    @property
+    def proven(self) -> float:
+        """The highest rate at which the path was seen to deliver, in bytes per second."""
+        return min(self.steady, max(self.rate, self.sustained))
 
     @property
     def rounds(self) -> int:

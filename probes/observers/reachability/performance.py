@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from functools import cached_property
 from statistics import median
 
 from meshproof.analysis.reachability.performance import delayed_pairs, group_by_regions, throughput_limits
@@ -25,6 +26,7 @@ from meshproof.model.formatting import grouped
 from meshproof.model.network_use import NetworkUse
 from meshproof.model.plan import Budgets
 from meshproof.model.statistics import percentile
+from meshproof.probes.agent.transfer import INITIAL_WINDOW
 from meshproof.probes.messages import BatchSpec, TransferRound
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.reachability.pairs import QUEUE_DRAIN_S, PairProber
@@ -57,6 +59,13 @@ TRANSFER_BYTES, TRANSFER_SECONDS = 4 << 20, 1.0
 NODE_TRANSFER_BYTES, NODE_TRANSFER_SECONDS = 448 << 10, 0.25
 FIRST_TRANSFER_BYTES, FIRST_NODE_TRANSFER_BYTES = 512 << 10, 128 << 10
 """The bytes of first transfers. They can show that a path is fast enough, but not that it is too slow."""
+
+WINDOWS, REPEAT_WINDOWS = 4, 8
+"""The least size of a transfer that proves a rate, and of its repeats, in windows of that rate times the RTT.
+
+Slow start doubles the data in flight, so at most half of a transfer passes in its last round trip. A repeat is long
+enough for a slow path to fall short even without the round trips of slow start.
+"""
 
 NEAR_RTT_US = 5000
 """The RTT in microseconds above which `FIRST_TRANSFER_BYTES` hardly leave slow start, and would pass a slow tunnel."""
@@ -343,10 +352,27 @@ class Transfers:
         """Return whether a node pair is worth a transfer: False only if all its TCP handshakes have failed."""
         return bool(self.rtts.get(pair, 1))
 
+    def size(self, pair: NodePair, least: int, windows: int) -> int:
+        """Return `least` bytes, or more if `windows` of `floor` times the RTT need more.
+
+        Peers get the same size, so that their rates compare, except that a repeat allows for a pair's own longer RTT.
+        """
+        rtt = self._median_rtts.get(pair.regions, 0)
+        if windows == REPEAT_WINDOWS:
+            rtt = max(rtt, self.rtts.get(replace(pair, on_host=False)) or 0)
+        return max(least, round(windows * self.floor * rtt / 1e6))
+
+    @cached_property
+    def _median_rtts(self) -> dict[tuple[str, str], float]:
+        rtts = grouped((pair.regions, rtt) for pair, rtt in self.rtts.items() if rtt and not pair.on_host)
+        return {regions: median(values) for regions, values in rtts.items()}
+
     def run(
-        self, purpose: str, goals: dict[NodePair, float], size: int, seconds: float
+        self, purpose: str, goals: dict[NodePair, float], size: int, seconds: float, windows: int = 0
     ) -> dict[NodePair, ThroughputSample]:
         """Transfer `size` bytes for each pair, repeatedly while it is slower than its goal in bytes per second.
+
+        With `windows`, a long path gets a larger transfer (see `size`), and the goal is one for its sustained rate.
 
         The source nodes send in groups, which grow while the links have spare capacity. A group that grew too large
         may have slowed itself down, so its sources send again in smaller groups. If any goal is above 0, the call is
@@ -357,7 +383,7 @@ class Transfers:
         sources, is_repeat = SourceGroups(planned), any(goals.values())
         samples: dict[NodePair, ThroughputSample] = {}
         while group := sources.take():
-            measured = self._send(purpose, {pair: goals[pair] for pair in group}, size, seconds)
+            measured = self._send(purpose, {pair: goals[pair] for pair in group}, size, seconds, windows)
             samples |= measured
             if is_repeat:
                 continue
@@ -365,29 +391,35 @@ class Transfers:
                 sources.grow()
             elif sources.has_grown:
                 sources.shrink()
-                if self._pay_for(len(group), size):
+                if self.pay_for(sum(self.size(pair, size, windows) for pair in group)):
                     sources.put_back()
         return samples
 
-    def _pay_for(self, count: int, size: int) -> bool:
-        """Deduct `count` transfers of `size` bytes from the traffic limit, and return whether they fit."""
-        if self.prober.affordable("throughput", size * OVERHEAD) < count:
+    def pay_for(self, size: int) -> bool:
+        """Deduct transfers of `size` bytes in all from the traffic limit, and return whether they fit."""
+        if self.prober.affordable("throughput", OVERHEAD) < size:
             return False
-        self.prober.spend("throughput", round(count * size * OVERHEAD))
+        self.prober.spend("throughput", round(size * OVERHEAD))
         return True
 
     def _send(
-        self, purpose: str, goals: dict[NodePair, float], size: int, seconds: float
+        self, purpose: str, goals: dict[NodePair, float], size: int, seconds: float, windows: int
     ) -> dict[NodePair, ThroughputSample]:
         max_rounds = {pair: MAX_ROUNDS if goal else 1 for pair, goal in goals.items()}
+        sizes = {pair: self.size(pair, size, windows) for pair in goals}
+
+        def duration(pair: NodePair) -> float:
+            round_trips = max(8, (sizes[pair] // INITIAL_WINDOW).bit_length() + windows) if windows else 8
+            return seconds + round_trips * 1e-6 * (self.rtts.get(replace(pair, on_host=False)) or 0)
 
         def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation[object]]:
             return [
                 ops.transfer(
                     target=self.prober.target(pair, "sink"),
-                    bytes=size,
+                    bytes=sizes[pair],
                     goal=goals[pair],
-                    seconds=seconds + 8e-6 * (self.rtts.get(replace(pair, on_host=False)) or 0),
+                    goal_is_sustained=bool(windows),
+                    seconds=duration(pair),
                     rounds=max_rounds[pair],
                     mss=self.mss.get(pair.regions, 0) * pair.on_host,
                 )
@@ -395,7 +427,7 @@ class Transfers:
             ]
 
         samples, limit = {}, self.prober.transfer_rate
-        most = size * OVERHEAD * max(max_rounds.values())
+        most = max(sizes.values()) * OVERHEAD * max(max_rounds.values())
         for pairs, results in self.prober.run(purpose, goals, operations, AGENT_TIMEOUT, size=most, limit=limit):
             for pair, result in zip(pairs, results, strict=True):
                 if "error" in result:
@@ -417,13 +449,14 @@ class Transfers:
 
 def read_transfer(pair: NodePair, rounds: Sequence[TransferRound]) -> ThroughputSample:
     """Combine the rounds of a node pair's TCP transfer into one throughput sample with the best rates."""
-    rate, steady, ceiling, arrived = (
-        max(result[key] for result in rounds) for key in ("rate", "steady", "ceiling", "bytes")
+    rate, sustained, steady, ceiling, arrived = (
+        max(result[key] for result in rounds) for key in ("rate", "sustained", "steady", "ceiling", "bytes")
     )
     fastest = max(rounds, key=lambda result: result["rate"])
     return ThroughputSample(
         pair=pair,
         rate=round(rate),
+        sustained=round(sustained),
         steady=round(steady),
         ceiling=round(ceiling),
         transfers=len(rounds),
@@ -469,7 +502,11 @@ def _compare_with_nodes(transfers: Transfers, pairs: list[NodePair], ratio: floa
 
 def _well_above_limit(budgets: Budgets, first: Mapping[NodePair, ThroughputSample]) -> set[NodePair]:
     limits = throughput_limits(budgets, first.values())
-    return {pair for pair, sample in first.items() if sample.rate_with(0) >= FIRST_MARGIN * limits[pair]}
+    return {
+        pair
+        for pair, sample in first.items()
+        if sample.rate_with(0) >= FIRST_MARGIN * limits[pair] and sample.proven >= limits[pair]
+    }
 
 
 def _first_transfers(
@@ -482,15 +519,22 @@ def _first_transfers(
     """
 
     def run(pairs: Iterable[NodePair]) -> dict[NodePair, ThroughputSample]:
-        return transfers.run("throughput", dict.fromkeys(pairs, 0), FIRST_NODE_TRANSFER_BYTES, NODE_TRANSFER_SECONDS)
+        goals = dict.fromkeys(pairs, 0.0)
+        return transfers.run("throughput", goals, FIRST_NODE_TRANSFER_BYTES, NODE_TRANSFER_SECONDS, WINDOWS)
 
     first = run(planned)
     fast = _well_above_limit(budgets, first)
-    slow = [pair for pair in first if pair not in fast]
-    if len(slow) > len(first) * MAX_RETRIED_SHARE:
+    slow = [pair for pair in first if pair not in fast and _first_size(transfers, pair) < NODE_TRANSFER_BYTES]
+    cost = round(sum(_first_size(transfers, pair) for pair in slow) * OVERHEAD)
+    # At least half of the share is left for the repeats that decide a verdict.
+    if len(slow) > len(first) * MAX_RETRIED_SHARE or transfers.prober.affordable("throughput repeats", 2) < cost:
         return first
-    transfers.prober.spend("throughput repeats", round(len(slow) * FIRST_NODE_TRANSFER_BYTES * OVERHEAD))
+    transfers.prober.spend("throughput repeats", cost)
     return first | run(slow)
+
+
+def _first_size(transfers: Transfers, pair: NodePair) -> int:
+    return transfers.size(pair, FIRST_NODE_TRANSFER_BYTES, WINDOWS)
 
 
 def undecided_pairs(
@@ -514,24 +558,19 @@ def below_raised_limit(
     `goals` has the rate that each pair's last transfer aimed for, and `limits` the rate now required, both in bytes/s.
     These pairs need to be measured again.
     """
-    slow = (sample for sample in samples if goals.get(sample.pair, 0) <= sample.steady < limits[sample.pair])
+    slow = (sample for sample in samples if goals.get(sample.pair, 0) <= sample.proven < limits[sample.pair])
     return [sample.pair for sample in sorted(slow, key=lambda sample: sample.rate)]
 
 
 def _measure_nodes(transfers: Transfers, budgets: Budgets) -> list[ThroughputSample]:
     """Measure pod throughput for node pairs that cover every node, repeating slow and failed transfers."""
-    prober, cost = transfers.prober, NODE_TRANSFER_BYTES * OVERHEAD
-
-    def run(goals: dict[NodePair, float]) -> dict[NodePair, ThroughputSample]:
-        return transfers.run("throughput", goals, NODE_TRANSFER_BYTES, NODE_TRANSFER_SECONDS)
-
-    both_sizes = cost + FIRST_NODE_TRANSFER_BYTES * OVERHEAD
-    planned = prober.plan("throughput", both_sizes)
-    prober.spend("throughput", round(len(planned) * both_sizes))
+    prober = transfers.prober
+    both_sizes = FIRST_NODE_TRANSFER_BYTES + NODE_TRANSFER_BYTES
+    reserved = max([both_sizes, *(_first_size(transfers, pair) for pair in transfers.rtts)])
+    planned = prober.plan("throughput", reserved * OVERHEAD)
+    prober.spend("throughput", round(len(planned) * reserved * OVERHEAD))
     first = _first_transfers(transfers, budgets, planned)
-    connected = [pair for pair in planned if transfers.connects(pair)]
-    undecided = dict.fromkeys(undecided_pairs(budgets, connected, first), 0.0)
-    samples = {pair: sample for pair, sample in first.items() if pair not in undecided} | run(undecided)
+    samples = first | _second_transfers(transfers, budgets, planned, first, reserved)
     floor, goals = budgets.throughput, dict[NodePair, float]()
     repeated: dict[NodePair, ThroughputSample] = {}
     for _ in range(MAX_PASSES):
@@ -540,17 +579,20 @@ def _measure_nodes(transfers: Transfers, budgets: Budgets) -> list[ThroughputSam
         slow += (pair for pair in planned if pair in transfers.errors and pair not in samples and pair not in goals)
         if not slow:
             break
-        slow = slow[: max(0, prober.affordable("throughput repeats", cost * MAX_ROUNDS) - MAX_HOST_PAIRS)]
-        goals |= {pair: limits.get(pair, floor) for pair in slow}
-        sent_before = transfers.sent
-        for region in dict.fromkeys(pair.source[0] for pair in slow):
-            # One region at a time: a full queue also delays the acknowledgements of the opposite direction.
-            repeated |= run({pair: goals[pair] for pair in slow if pair.source[0] == region})
-        prober.spend("throughput repeats", round((transfers.sent - sent_before) * OVERHEAD))
+        # Most repeats end after one transfer, so what they leave pays for the next batch.
+        while slow and (count := _affordable_repeats(transfers, slow) - MAX_HOST_PAIRS) > 0:
+            batch, slow = {pair: limits.get(pair, floor) for pair in slow[:count]}, slow[count:]
+            goals |= batch
+            sent_before = transfers.sent
+            for region in dict.fromkeys(pair.source[0] for pair in batch):
+                # One region at a time: a full queue also delays the acknowledgements of the opposite direction.
+                repeated |= _repeat(transfers, {pair: goal for pair, goal in batch.items() if pair.source[0] == region})
+            prober.spend("throughput repeats", round((transfers.sent - sent_before) * OVERHEAD))
         samples |= repeated
     slow = [pair for pair, sample in repeated.items() if sample.ceiling < limits.get(pair, floor)]
-    samples |= run(
-        {host: limits.get(pair, floor) for pair in slow[:MAX_HOST_PAIRS] for host in prober.between_hosts([pair])}
+    slow = slow[: min(MAX_HOST_PAIRS, _affordable_repeats(transfers, slow))]
+    samples |= _repeat(
+        transfers, {host: limits.get(pair, floor) for pair in slow for host in prober.between_hosts([pair])}
     )
     prober.gaps += (
         Gap(pair.source[0], f"transfer from {pair.source[1]} to {pair.target[1]}", error, ("throughput",))
@@ -558,3 +600,34 @@ def _measure_nodes(transfers: Transfers, budgets: Budgets) -> list[ThroughputSam
         if pair not in samples and (error := transfers.errors.get(pair, "no TCP connection or no result"))
     )
     return list(samples.values())
+
+
+def _second_transfers(
+    transfers: Transfers,
+    budgets: Budgets,
+    planned: Sequence[NodePair],
+    first: Mapping[NodePair, ThroughputSample],
+    reserved: int,
+) -> dict[NodePair, ThroughputSample]:
+    """Send `NODE_TRANSFER_BYTES` for the undecided node pairs whose first transfer was smaller.
+
+    `reserved` is the number of bytes that each pair has already taken from the traffic limit.
+    """
+    connected = [pair for pair in planned if transfers.connects(pair)]
+    goals = {
+        pair: 0.0
+        for pair in undecided_pairs(budgets, connected, first)
+        if (size := _first_size(transfers, pair)) < NODE_TRANSFER_BYTES
+        and transfers.pay_for(max(0, size + NODE_TRANSFER_BYTES - reserved))
+    }
+    return transfers.run("throughput", goals, NODE_TRANSFER_BYTES, NODE_TRANSFER_SECONDS, WINDOWS)
+
+
+def _repeat(transfers: Transfers, goals: dict[NodePair, float]) -> dict[NodePair, ThroughputSample]:
+    return transfers.run("throughput", goals, NODE_TRANSFER_BYTES, NODE_TRANSFER_SECONDS, REPEAT_WINDOWS)
+
+
+def _affordable_repeats(transfers: Transfers, pairs: Iterable[NodePair]) -> int:
+    """Return for how many of the pairs the traffic limit still allows `MAX_ROUNDS` transfers."""
+    sizes = (transfers.size(pair, NODE_TRANSFER_BYTES, REPEAT_WINDOWS) for pair in pairs)
+    return transfers.prober.affordable("throughput repeats", max(sizes, default=1) * OVERHEAD * MAX_ROUNDS)

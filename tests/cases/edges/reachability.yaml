@@ -72,6 +72,8 @@ NET-POD-019 on quality:
 - advisory: performance.transfers[0] {rate=1.25e6, steady=1.25e6, ceiling=1.25e6}
 - inconclusive: performance.transfers[0] {rate=1e6, steady=1e6, ceiling=1e6, transfers=1}
 - inconclusive: performance.transfers[0] {rate=1e6, steady=1e6, ceiling=2e6}
+- met: performance.transfers[0] {rate=1e6, sustained=2e6}
+- inconclusive: performance.transfers[0] {rate=1e6, sustained=1.2e6}
 - violated: performance.payloads[0] {changed=3}
 - met: performance.payloads[12] {changed=3}
 NET-POD-020 on quality:

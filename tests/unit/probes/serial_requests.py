@@ -49,6 +49,7 @@ def transfer_round(size, bandwidth=1e8):
     """Return the result of a transfer in slow start, whose bottleneck has `bandwidth` bytes per second."""
     seconds = RTT_S * (size // 14480 + 1).bit_length() + size / bandwidth
     rates = {"rate": size / seconds, "steady": bandwidth, "ceiling": bandwidth}
+    rates["sustained"] = min(bandwidth, size / 2.7 / RTT_S)  # the last round trip, as with Linux 7.3 and CUBIC
     return {
         "bytes": size,
         "changed": 0,

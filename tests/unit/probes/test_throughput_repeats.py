@@ -26,8 +26,8 @@ def test_pair_is_repeated_until_it_was_tried_against_its_limit(goal, limit, repe
     assert below_raised_limit([sample], {PAIR: goal} if goal else {}, {PAIR: limit}) == [PAIR] * repeated
 
 
-def transfer(pair, size, rtt, seconds):
-    return ThroughputSample(pair, *[size / seconds] * 3, rtt=rtt, mss=1400, size=size)
+def transfer(pair, size, rtt, seconds, sustained=2e6):
+    return ThroughputSample(pair, size / seconds, 1e8, 1e8, rtt=rtt, mss=1400, size=size, sustained=sustained)
 
 
 @pytest.mark.parametrize(
@@ -44,6 +44,12 @@ def test_small_transfer_decides_only_well_above_the_limit(rtt, seconds, undecide
     first = {pair: transfer(pair, 128 << 10, rtt, 4 * rtt + 0.005) for pair in (peer, elsewhere)}
     first[PAIR] = transfer(PAIR, 128 << 10, rtt, seconds)
     assert set(undecided_pairs(Budgets(), list(first), first)) == ({PAIR, peer} if undecided else set())
+
+
+def test_transfer_that_never_left_slow_start_decides_nothing():
+    first = {PAIR: transfer(PAIR, 128 << 10, 0.15, 0.605, sustained=4e5)}
+    assert undecided_pairs(Budgets(), [PAIR], first) == [PAIR]
+    assert below_raised_limit(first.values(), {}, {PAIR: Budgets().throughput}) == [PAIR]
 
 
 @pytest.mark.parametrize(

@@ -172,7 +172,7 @@ def test_latency_and_jitter_ignore_outliers(microseconds, latency, jitter):
         ((5e6, 5e6, 5e6), 2, VIOLATED),
         ((1e5, 1e5, 1e5), 1, INCONCLUSIVE),
         ((1e5, 1e5, 4e7), 8, INCONCLUSIVE),  # a busy receiver
-        ((1e6, 4e7, 4e7), 1, MET),  # slow start on a long path
+        ((1e6, 4e7, 4e7), 1, INCONCLUSIVE),  # it never left slow start
     ],
 )
 def test_throughput_is_violated_only_if_the_path_is_slow(rates, transfers, outcome):

@@ -620,7 +620,7 @@ def test_performance_reports_missing_host_probes():
 
 def test_uses_fastest_transfer():
     rounds = [
-        {"bytes": 1000, "rtt": 0, "mss": 1400, "rate": rate, "steady": rate + 1, "ceiling": rate + 2}
+        {"bytes": 1000, "rtt": 0, "mss": 1400, "rate": rate, "sustained": rate, "steady": rate + 1, "ceiling": rate + 2}
         for rate in (5, 10)
     ]
     sample = read_transfer(NodePair(("a", "n1"), ("b", "n2")), rounds)

@@ -18,10 +18,11 @@ from meshproof.probes.observers.reachability.matrix import observe_reachability
 from meshproof.probes.observers.reachability.performance import SourceGroups, links_have_room, read_transfer, with_peers
 from meshproof.probes.runtime.traffic import BURST_S, TrafficLimit
 from meshproof.suites.reachability import test_performance as checks
+from tests.unit.probes import serial_requests
 from tests.unit.probes.serial_requests import RTT_S, HealthyMesh, transfer_round
 
 FLOOR = 1_250_000
-SMALL = performance.FIRST_NODE_TRANSFER_BYTES
+SMALL = round(performance.WINDOWS * FLOOR * RTT_S)
 
 
 def pairs_of(*sizes):
@@ -76,11 +77,12 @@ def test_groups_of_sources_follow_the_links(nodes, has_room, sizes):
     assert taken == sizes
 
 
-@pytest.mark.parametrize(("mbps", "most_mb"), [(40, 600), (64, 600), (90, 200), (150, 210), (1000, 160)])
+@pytest.mark.parametrize(("mbps", "most_mb"), [(40, 810), (64, 810), (90, 420), (150, 470), (1000, 365)])
 def test_transfers_that_share_a_narrow_link_meet_the_budget(monkeypatch, mbps, most_mb):
     noise, sent = Random(1), []
 
-    def send(_self, _purpose, goals, size, _seconds):
+    def send(self, _purpose, goals, least, _seconds, windows):
+        size = max(self.size(pair, least, windows) for pair in goals)  # all pairs have the same RTT here
         sources = Counter(regions for regions, _ in {(pair.regions, pair.source) for pair in goals})
         shares = {pair: mbps * 125_000 / sources[pair.regions] * noise.uniform(0.8, 1.2) for pair in goals}
         sent.append(size * len(goals))
@@ -167,6 +169,16 @@ def test_unreachable_node_causes_no_larger_transfers():
     mesh = HealthyMesh(20)
     mesh.dead_paths = frozenset((pod.node_key, mesh.probe_set.pods[27].node_key) for pod in mesh.probe_set.pods)
     assert measure(mesh, lambda *_: False)[1] == {SMALL: 590}
+
+
+@pytest.mark.parametrize("rtt", [0.001, 0.03, 0.06, 0.1, 0.15, 0.4])
+@pytest.mark.parametrize(("is_slow", "outcome"), [(False, Outcome.MET), (True, Outcome.VIOLATED)])
+def test_transfers_grow_with_the_distance_within_the_traffic_limit(monkeypatch, rtt, is_slow, outcome):
+    monkeypatch.setattr(serial_requests, "RTT_S", rtt)
+    mesh = HealthyMesh(4)
+    facts, _ = measure(mesh, lambda *_: is_slow)
+    assert checks.test_throughput_of_every_node(mesh.fleet.plan, facts).outcome is outcome
+    assert facts.sent_bytes <= mesh.fleet.plan.traffic_limit
 
 
 def test_late_round_trip_repeats_its_pair_and_a_few_peers():
