@@ -75,7 +75,8 @@ CNIS = {
     ),
 }
 COCKROACHDB = Component(
-    cockroachdb.CHART, ("docker.io/cockroachdb/cockroach:v25.4.4", f"docker.io/library/{cockroachdb.INIT_IMAGE}")
+    cockroachdb.CHART,
+    (f"docker.io/cockroachdb/cockroach:{cockroachdb.VERSION}", f"docker.io/library/{cockroachdb.INIT_IMAGE}"),
 )
 
 

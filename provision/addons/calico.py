@@ -4,8 +4,6 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-import yaml
-
 from meshproof.analysis.routing.calico_objects import (
     RECOMMENDED_REFLECTORS,
     REFLECTOR_ANNOTATION,
@@ -30,7 +28,7 @@ CRD_CHART, NATIVE_CRD_CHART = "crd.projectcalico.org.v1", "projectcalico.org.v3"
 
 API_VERSION = "projectcalico.org/v3"
 API_SERVER = "Calico's API server"
-NAMESPACE = "calico-system"
+NAMESPACE, OPERATOR_NAMESPACE = "calico-system", "tigera-operator"
 
 _POOL_CRDS = {CRD_CHART: "ippools.crd.projectcalico.org", NATIVE_CRD_CHART: "ippools.projectcalico.org"}
 _IN_NODE = ("exec", "daemonset/calico-node", "-n", NAMESPACE, "-c", "calico-node", "--")
@@ -41,7 +39,7 @@ def install(cluster: AddonCluster) -> None:
     """Install Calico's operator with Helm, and wait until the cluster serves Calico's API."""
     crds = cluster.read_chart(CHART, "show", "crds").strip() or _install_crds(cluster)
     values = helm_values(cluster.plan, cluster.region, has_routing_mode="clusterRoutingMode:" in crds)
-    cluster.install_chart(CHART, "tigera-operator", values)
+    cluster.install_chart(CHART, OPERATOR_NAMESPACE, values)
     native = _crd_chart_in_use(cluster) == NATIVE_CRD_CHART
     cluster.wait_for_rollout(NAMESPACE, "daemonset/calico-node" if native else "deployment/calico-apiserver")
     cluster.retry(API_SERVER, "get", "felixconfigurations.projectcalico.org", "default")
@@ -50,9 +48,9 @@ def install(cluster: AddonCluster) -> None:
 def _install_crds(cluster: AddonCluster) -> str:
     """Apply the CRDs of the operator chart's version, and return their YAML."""
     in_use = _crd_chart_in_use(cluster)
-    version = _chart_metadata(cluster, CHART)["version"]
+    version = cluster.chart_metadata(CHART)["version"]
     chart = replace(CHART, release="calico-crds", name=in_use or CRD_CHART, version=version)
-    if in_use and (given := _chart_metadata(cluster, chart)["name"]) != in_use:
+    if in_use and (given := cluster.chart_metadata(chart)["name"]) != in_use:
         raise ProvisionError(
             "the cluster stores Calico's objects in another API group",
             where="addons.charts.calico-crds",
@@ -73,10 +71,6 @@ def _admission_apis(cluster: AddonCluster) -> Iterator[str]:
     for row in table.splitlines():
         *_names, version, _namespaced, kind = row.split()
         yield f"--api-versions={version}/{kind}"
-
-
-def _chart_metadata(cluster: AddonCluster, chart: Chart) -> Manifest:
-    return dict(yaml.safe_load(cluster.read_chart(chart, "show", "chart")))
 
 
 def _crd_chart_in_use(cluster: AddonCluster) -> str | None:

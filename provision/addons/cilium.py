@@ -8,14 +8,14 @@ from meshproof.provision.addons.credentials import CILIUM_CA, key_of
 from meshproof.provision.addons.manifests import Manifest
 
 CHART = Chart("cilium", "https://helm.cilium.io", "cilium", "1.19.4")
-NAMESPACE = "kube-system"
+NAMESPACE, CA_SECRET = "kube-system", "cilium-ca"
 NODE_PORT = 32379
 """The NodePort of clustermesh-apiserver. k3s would implement a LoadBalancer with host port 2379, its own etcd's."""
 
 
 def install(cluster: AddonCluster) -> None:
     """Install Cilium's Helm chart."""
-    cluster.require_same_ca(NAMESPACE, "cilium-ca", cluster.installation.certs / CILIUM_CA)
+    cluster.require_same_ca(NAMESPACE, CA_SECRET, cluster.installation.certs / CILIUM_CA)
     cluster.install_chart(CHART, NAMESPACE, helm_values(cluster.installation, cluster.region))
 
 

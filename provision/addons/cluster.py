@@ -9,13 +9,18 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
+import yaml
+
 from meshproof.kube.config import kubeconfig_flag
 from meshproof.model.fleet import ClusterHandle, PodSettings
 from meshproof.model.plan import Plan, RegionPlan
-from meshproof.provision.addons.manifests import Manifest
+from meshproof.provision.addons.manifests import MANAGED, Manifest
 from meshproof.provision.environment.sections.addons import AddonSettings, ChartName
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.steps import StepContext
+
+RELEASE_LABEL = ",".join(f"{key}={value}" for key, value in MANAGED.items())
+"""The label of the Helm releases that meshproof installs. Helm puts it on the Secret of each revision."""
 
 _APPLY = ("apply", "--server-side", "--force-conflicts", "--field-manager=meshproof", "--filename=-")
 _INVALID = re.compile(r" is invalid\b|\(Invalid\)|ValidationError\(|failed to create typed patch object")
@@ -104,6 +109,11 @@ class AddonCluster:
         data = self.get("secret", name, "-n", namespace).get("data") or {}
         return {key: b64decode(value) for key, value in data.items()}
 
+    def create_token(self, namespace: str, account: str, seconds: int) -> bytes:
+        """Return a token of a ServiceAccount that expires after `seconds`, or earlier if the API server says so."""
+        command = self._kubectl("create", "token", account, "-n", namespace, f"--duration={seconds}s")
+        return self.step.run(command, log_stdout=False).stdout.strip().encode()
+
     def apply(self, manifests: Iterable[Manifest], *, served_by: str = "") -> None:
         """Apply manifests on the server side. If `served_by` names a component, retry until it accepts them."""
         document = json.dumps({"apiVersion": "v1", "kind": "List", "items": list(manifests)})
@@ -141,6 +151,10 @@ class AddonCluster:
         """Return the output of a Helm command that changes nothing, such as `show crds` or `template`."""
         return self.step.run(self._helm(*command, *self._chart_source(chart)), log_stdout=False).stdout
 
+    def chart_metadata(self, chart: Chart) -> Manifest:
+        """Return the Chart.yaml of a chart, or of its replacement in `addons.charts`."""
+        return dict(yaml.safe_load(self.read_chart(chart, "show", "chart")))
+
     def value_overrides(self, chart: Chart) -> list[str]:
         """Return Helm's arguments for the chart's entry in `addons.values`."""
         overrides = self.installation.settings.values.get(chart.release)
@@ -155,11 +169,15 @@ class AddonCluster:
         helm4 = self.step.run(self._helm("version", "--short")).stdout.startswith("v4")
         command = [
             *self._helm("upgrade", "--install", chart.release, *self._chart_source(chart)),
-            *(f"--namespace={namespace}", "--create-namespace", "--values=-"),
+            *(f"--namespace={namespace}", "--create-namespace", f"--labels={RELEASE_LABEL}", "--values=-"),
             *self.value_overrides(chart),
             *(["--server-side=false"] if helm4 else []),
         ]
         self.step.run(command, stdin=json.dumps(values))
+
+    def has_ca(self, namespace: str, name: str, ca_file: Path) -> bool:
+        """Return whether `ca_file` exists, and is the `ca.crt` of the Secret `name`."""
+        return ca_file.exists() and self.secret(namespace, name).get("ca.crt") == ca_file.read_bytes()
 
     def require_same_ca(self, namespace: str, name: str, ca_file: Path) -> None:
         """Raise `ProvisionError` if the Secret `name` exists with a `ca.crt` that differs from `ca_file`.

@@ -16,7 +16,10 @@ from meshproof.provision.addons.manifests import Manifest, deployment, manifest,
 from meshproof.provision.errors import ProvisionError
 
 CHART = Chart("cockroachdb", "https://charts.cockroachdb.com", "cockroachdb", "19.0.6")
-"""The vendor's Helm chart, which installs CockroachDB v25.4.4."""
+"""The vendor's StatefulSet chart, which it has deprecated in favour of its operator."""
+
+VERSION = "v25.4.16"
+"""The patch release to install. The chart's own, v25.4.4, has technical advisories, one of them for loss of data."""
 
 INIT_IMAGE = "busybox:1.37.0"
 """The image of the init container that copies the certificates."""
@@ -62,9 +65,20 @@ def install(cluster: AddonCluster) -> None:
             secret(database.client_secret, namespace, _files(certs, "client.root", ROOT_CERTIFICATE)),
         ]
     )
-    cluster.install_chart(CHART, namespace, helm_values(cluster.plan, cluster.region, cluster.installation.nodes))
+    values = helm_values(cluster.plan, cluster.region, cluster.installation.nodes)
+    cluster.install_chart(CHART, namespace, values | _image(cluster))
     server = cluster.get("statefulset", database.service, "-n", namespace)["spec"]["template"]["spec"]
     cluster.apply([_client(cluster.plan, cluster.region, server, cluster.installation.pod_settings)])
+
+
+def _image(cluster: AddonCluster) -> Manifest:
+    """Return the Helm values that select `VERSION`; none if the user's chart has a later patch or another series."""
+    if CHART.release in cluster.installation.settings.charts:
+        own = str(cluster.chart_metadata(CHART).get("appVersion", ""))
+        theirs, ours = ([int(number) for number in re.findall(r"\d+", version)] for version in (own, VERSION))
+        if theirs[:2] != ours[:2] or theirs > ours:
+            return {}
+    return {"image": {"tag": VERSION}}
 
 
 def initialize(cluster: AddonCluster) -> None:

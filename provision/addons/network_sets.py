@@ -14,38 +14,64 @@ from meshproof.provision.addons import calico
 from meshproof.provision.addons.cluster import AddonCluster, Installation
 from meshproof.provision.addons.manifests import Manifest, deployment, grant, manifest, secret
 from meshproof.provision.incluster import python_container
-from meshproof.provision.incluster.network_set_sync import READY_PORT
+from meshproof.provision.incluster.network_set_sync import READY_PORT, TOKEN_LIFETIME_S
 
 NAMESPACE = "meshproof-system"
 CONTROLLER, READER = "network-set-sync", "remote-pod-reader"
 
 
 def create_reader(cluster: AddonCluster) -> None:
-    """Create the ServiceAccount, and its token, with which the other clusters list this one's pods."""
-    token = manifest("v1", "Secret", READER, NAMESPACE, type="kubernetes.io/service-account-token")
-    token["metadata"]["annotations"] = {"kubernetes.io/service-account.name": READER}
+    """Create the ServiceAccount with which the other clusters list this one's pods, and renew their tokens."""
+    renewal = {
+        "apiGroups": [""],
+        "resources": ["serviceaccounts/token"],
+        "resourceNames": [READER],
+        "verbs": ["create"],
+    }
     rule = {"apiGroups": [""], "resources": ["pods"], "verbs": ["list", "watch"]}
     cluster.apply(
         [
             manifest("v1", "Namespace", NAMESPACE),
             manifest("v1", "ServiceAccount", READER, NAMESPACE),
             *grant(f"meshproof-{READER}", "", (NAMESPACE, READER), rule),
-            token,
+            *grant(READER, NAMESPACE, (NAMESPACE, READER), renewal),
         ]
     )
-    cluster.step.wait_for("the token", lambda: cluster.secret(NAMESPACE, READER).get("token"))
+
+
+def revoke_permanent_token(cluster: AddonCluster) -> None:
+    """Delete the token without an expiry that meshproof 0.3.0 created. Call it after `install` in all regions."""
+    cluster.kubectl("delete", "secret", READER, "-n", NAMESPACE, "--ignore-not-found")
+
+
+def _read_ca(cluster: AddonCluster) -> bytes:
+    """Return the CA bundle with which pods verify the cluster's API server."""
+    published = cluster.step.wait_for("the CA", lambda: cluster.get("configmap", "kube-root-ca.crt", "-n", NAMESPACE))
+    return str(published["data"]["ca.crt"]).encode()
 
 
 def install(cluster: AddonCluster) -> None:
-    """Create the GlobalNetworkSets for remote pods and their controller, and wait until it has filled them."""
+    """Create the GlobalNetworkSets for remote pods and their controller, and wait until it has filled them.
+
+    The controller is Ready only after it has also renewed its tokens, so a cluster that forbids that fails here.
+    """
     files: dict[str, bytes] = {}
-    sets, sources = [], []
+    sets, sources, tokens = [], [], []
     for other in cluster.plan.others(cluster.region.name):
         remote = replace(cluster, region=other)
-        reader = remote.secret(NAMESPACE, READER)
-        files |= {f"{other.name}.{key}": reader[key] for key in ("token", "ca.crt")}
+        files[f"{other.name}.token"] = remote.create_token(NAMESPACE, READER, TOKEN_LIFETIME_S)
+        files[f"{other.name}.ca.crt"] = _read_ca(remote)
         api = remote.get("endpointslice", "kubernetes", "-n", "default")
         servers = [f"https://{endpoint['addresses'][0]}:{api['ports'][0]['port']}" for endpoint in api["endpoints"]]
+        access = {"servers": servers, "credentials": f"/remotes/{other.name}."}
+        tokens.append(
+            {
+                "key": f"{other.name}.token",
+                "secret": f"/api/v1/namespaces/{NAMESPACE}/secrets/{CONTROLLER}",
+                "account": f"/api/v1/namespaces/{NAMESPACE}/serviceaccounts/{READER}",
+                **access,
+            }
+        )
         for role, network_set in network_sets(cluster.plan, other).items():
             sets.append(network_set)
             sources.append(
@@ -55,12 +81,11 @@ def install(cluster: AddonCluster) -> None:
                     "namespaces": role.namespaces,
                     "account": role.service_account or "",
                     "cidr": str(other.pod_cidr),
-                    "servers": servers,
-                    "credentials": f"/remotes/{other.name}.",
+                    **access,
                 }
             )
     cluster.apply(sets, served_by=calico.API_SERVER)
-    cluster.apply([secret(CONTROLLER, NAMESPACE, files), *_controller(cluster.installation, sources)])
+    cluster.apply([secret(CONTROLLER, NAMESPACE, files), *_controller(cluster.installation, sources, tokens)])
     cluster.wait_for_rollout(NAMESPACE, f"deployment/{CONTROLLER}")
 
 
@@ -97,14 +122,16 @@ def _as_name(text: str) -> str:
     return re.sub("[^a-z0-9]+", "-", text.lower())
 
 
-def _controller(installation: Installation, sources: list[Manifest]) -> list[Manifest]:
+def _controller(installation: Installation, sources: list[Manifest], tokens: list[Manifest]) -> list[Manifest]:
     rule = {
         "apiGroups": ["projectcalico.org"],
         "resources": ["globalnetworksets"],
         "resourceNames": [source["name"] for source in sources],
         "verbs": ["patch"],
     }
-    container = python_container("sync", installation.python_image, "network_set_sync", json.dumps(sources)) | {
+    store = {"apiGroups": [""], "resources": ["secrets"], "resourceNames": [CONTROLLER], "verbs": ["patch"]}
+    arguments = json.dumps(sources), json.dumps(tokens)
+    container = python_container("sync", installation.python_image, "network_set_sync", *arguments) | {
         "volumeMounts": [{"name": "remotes", "mountPath": "/remotes"}],
         "readinessProbe": {"tcpSocket": {"port": READY_PORT}, "periodSeconds": 2},
     }
@@ -116,5 +143,6 @@ def _controller(installation: Installation, sources: list[Manifest]) -> list[Man
     return [
         manifest("v1", "ServiceAccount", CONTROLLER, NAMESPACE),
         *grant(f"meshproof-{CONTROLLER}", "", (NAMESPACE, CONTROLLER), rule),
+        *grant(CONTROLLER, NAMESPACE, (NAMESPACE, CONTROLLER), store),
         deployment(CONTROLLER, NAMESPACE, pod, installation.pod_settings),
     ]

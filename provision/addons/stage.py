@@ -29,6 +29,7 @@ from meshproof.model.quantity import parse_bytes, parse_millicores
 from meshproof.provision.addons import calico, cilium, cockroachdb, dns, network_sets, policy, storage
 from meshproof.provision.addons.cluster import AddonCluster, Chart, ClusterNode, Installation
 from meshproof.provision.addons.credentials import CERTS, DATABASE_CA, ROOT_CERTIFICATE, ensure_credentials, key_of
+from meshproof.provision.addons.ownership import check_ownership
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.sections.addons import Addon
 from meshproof.provision.environment.sections.provider import CloudSettings
@@ -124,7 +125,8 @@ def install_addons(
         runner: runs the steps.
 
     Raises:
-        ProvisionError: a tool is missing, the design is unsupported or does not fit the nodes, or a step failed.
+        ProvisionError: a tool is missing, the design is unsupported or does not fit the nodes, an add-on would replace
+            someone else's installation, or a step failed.
     """
     check_addons(environment)
     require_tools(required_tools(environment))
@@ -141,6 +143,7 @@ def install_addons(
     )
     nodes = runner.run(_steps(installation, "check nodes", partial(_check_nodes, selected), plan.regions))
     installation = replace(installation, nodes={r.name: found for r, found in zip(plan.regions, nodes, strict=True)})
+    runner.run(_steps(installation, "check ownership", partial(check_ownership, selected=selected), plan.regions))
     ensure_credentials(plan, installation.certs)
     for addon, name, action in _actions(plan.cni):
         if addon in selected:
@@ -177,6 +180,7 @@ def _actions(cni: Cni) -> Iterator[tuple[Addon, str, Callable[[AddonCluster], No
     if cni is Cni.CALICO_BGP:
         yield "policy", "create pod reader", network_sets.create_reader
         yield "policy", "sync network sets", network_sets.install
+        yield "policy", "revoke permanent token", network_sets.revoke_permanent_token
     yield "policy", "apply network policy", policy.install
 
 

@@ -21,6 +21,7 @@ KINDS = ("calico", "cilium", "native")
 OUTPUTS = {
     "helm version": "v4.2.0",
     "helm show crds": "kind: CustomResourceDefinition",
+    "kubectl create token": "issued-token\n",
     "ip route show": "192.168.82.64/26 via 10.1.1.10",
 }
 
@@ -113,6 +114,6 @@ def bare_cluster(region):
         "configmap coredns": {"data": {"Corefile": (COREFILES / "kubeadm").read_text()}},
         "deployment coredns": {"spec": {"replicas": 1}},
         "statefulset": {"status": {}, "spec": {"template": {"spec": {"containers": [{"image": "cockroach:v1"}]}}}},
-        "secret remote-pod-reader": {"data": {"token": "Y2FuYXJ5", "ca.crt": "Y2VydGlmaWNhdGU="}},
+        "configmap kube-root-ca.crt": {"data": {"ca.crt": "certificate"}},
         "endpointslice": {"endpoints": [{"addresses": [str(region.node_cidr[10])]}], "ports": [{"port": 6443}]},
     }

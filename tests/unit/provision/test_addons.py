@@ -1,6 +1,7 @@
 """The add-on stage's command lines, and its manifests as checked by the linter and the checks."""
 
 import json
+import re
 import subprocess
 from base64 import b64decode, b64encode
 from dataclasses import replace
@@ -41,8 +42,8 @@ def recorded(tmp_path_factory):
 def test_charts_are_pinned(recorded):
     lines = [*recorded["calico"].lines(EAST), *recorded["cilium"].lines("eastus")]
     assert [line for line in lines if line.startswith("helm upgrade")] == [
-        f"helm upgrade --install {chart} --version={version} --namespace={namespace} --create-namespace --values=-"
-        " --server-side=false"
+        f"helm upgrade --install {chart} --version={version} --namespace={namespace} --create-namespace"
+        " --labels=app.kubernetes.io/managed-by=meshproof --values=- --server-side=false"
         for chart, version, namespace in (
             ("calico tigera-operator --repo=https://docs.tigera.io/calico/charts", "v3.31.3", "tigera-operator"),
             ("cockroachdb cockroachdb --repo=https://charts.cockroachdb.com", "19.0.6", EAST),
@@ -143,7 +144,7 @@ def test_resume_is_idempotent_and_logs_no_secret(kind, tmp_path):
     for path in (path for path in (tmp_path / "certs").rglob("*") if path.is_file()):
         assert path.stat().st_mode & 0o777 == 0o600
         assert not any(form in lines for form in (path.read_bytes(), b64encode(path.read_bytes())))
-    assert not [call for call in first.calls if "get secret" in call.line and call.logged]
+    assert not [call for call in first.calls if re.search("get secret|create token", call.line) and call.logged]
     assert with_database_access(first.environment, tmp_path).database.access.key.exists()
 
 
@@ -291,6 +292,22 @@ def test_policy_allows_exactly_intended_flows(kind, same_region):
 def test_network_sets_hold_only_live_pods_of_the_pod_cidr():
     statuses = [{"podIP": "10.1.0.7"}, {"podIP": "10.1.0.8", "phase": "Failed"}, {"podIP": "10.9.0.1"}, {}]
     assert addresses([{"status": status} for status in statuses], "10.1.0.0/16") == ["10.1.0.7/32"]
+
+
+@pytest.mark.parametrize(
+    ("app_version", "image"),
+    [
+        (None, {"tag": "v25.4.16"}),
+        ("25.4.4", {"tag": "v25.4.16"}),
+        ("25.4.17", None),
+        ("26.1.3", None),
+        ("24.3.31", None),
+    ],
+)
+def test_cockroachdb_has_no_known_advisory_and_is_never_downgraded(app_version, image, tmp_path):
+    environment = sample("native", addons={"charts": {"cockroachdb": str(tmp_path)} if app_version else {}})
+    recorder = Recorder(environment, outputs={"helm show chart": f"appVersion: {app_version}"}).install(tmp_path)
+    assert recorder.values(EAST, "cockroachdb").get("image") == image
 
 
 def test_cockroachdb_follows_the_vendors_advice(recorded):
