@@ -1,11 +1,12 @@
 """Keep what a run says about the database current (docs/reference/service.md, "The last reading")."""
 
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import CancelledError
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
+from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.formation.refusals import explain_rejection
 from meshproof.analysis.service.state import DatabaseState
 from meshproof.logs import ignore_errors, log
@@ -13,8 +14,9 @@ from meshproof.model.availability import State
 from meshproof.model.changes import ClusterChange, Dependency
 from meshproof.model.database_condition import DatabaseReading, PodListing
 from meshproof.model.errors import MeshproofError
-from meshproof.model.facts import Crashes, Database, DatabasePod, Inventory, PodPurpose, Workloads
-from meshproof.model.formatting import format_list, on_one_line
+from meshproof.model.facts import Crashes, Database, DatabasePod, DatabasePorts, Inventory, PodPurpose, Workloads
+from meshproof.model.facts.database import SqlPort
+from meshproof.model.formatting import format_list, grouped, on_one_line
 from meshproof.model.plan import Plan
 from meshproof.model.unreachable import UnreachableCluster, lost_regions
 from meshproof.storage.facts import facts_file, read_facts, write_facts
@@ -32,10 +34,31 @@ def latest_reading(run: Run, plan: Plan) -> DatabaseReading | None:
 
     If the database was read before a loss or a crash that the run knows of, the result has a `failure` instead.
     """
-    if last := _read_file(run, _NAME, DatabaseReading):
-        return with_losses(_with_failed_rows(last, _read_file(run, "database", Database)), read_unreachable(run))
-    first = _reading_of_checks(run, plan)
-    return with_losses(first, read_unreachable(run)) if first else None
+    last = _read_file(run, _NAME, DatabaseReading)
+    reading = _with_failed_rows(last, _read_file(run, "database", Database)) if last else _reading_of_checks(run, plan)
+    if reading is None:
+        return None
+    if (database := reading.database) and (probes := _read_file(run, "database_ports", DatabasePorts)):
+        tried = {port.region for port in database.sql_ports}
+        others = (port for port in _probed_sql_ports(plan, probes) if port.region not in tried)
+        reading = replace(reading, database=replace(database, sql_ports=(*database.sql_ports, *others)))
+    return with_losses(reading, read_unreachable(run))
+
+
+def _probed_sql_ports(plan: Plan, probes: DatabasePorts) -> Iterator[SqlPort]:
+    """Yield what the run's earlier port probes show about the SQL ports, for the pods that a reading did not try.
+
+    A port that no node could connect to counts only if another port of the pod answered.
+    """
+    sql_port = database_of(plan).sql_port
+    by_pod = grouped(((exchange.pair.target[0], exchange.pod), exchange) for exchange in probes.exchanges)
+    for (region, pod), exchanges in by_pod.items():
+        outcomes = {exchange.attempts[-1].outcome for exchange in exchanges if exchange.port == sql_port}
+        is_reached = any(exchange.attempts[-1].outcome == "answered" for exchange in exchanges)
+        if "answered" in outcomes:
+            yield SqlPort(region, pod, answers=True)
+        elif is_reached and outcomes and outcomes <= {"refused", "unreachable"}:
+            yield SqlPort(region, pod, answers=False, detail=format_list(sorted(outcomes)))
 
 
 def _with_failed_rows(last: DatabaseReading, earlier: Database | None) -> DatabaseReading:

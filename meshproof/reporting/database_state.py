@@ -229,6 +229,14 @@ def _describe_members(state: DatabaseState) -> str:
     total = live + len(_with_liveness(state, Liveness.DEAD)) if live >= planned else planned
     known = "known to be " if _with_liveness(state, Liveness.UNKNOWN) else ""
     text = f"{live} of {total} members {'is' if live == 1 else 'are'} {known}live"
+    is_all_well = live == total
+    ports = [member.accepts_sql for member in state.members if member.is_live]
+    if False in ports:
+        count, is_all_well = ports.count(True), False
+        if known or None in ports:
+            text = f"{count} of {total} members {'is' if count == 1 else 'are'} known to accept SQL"
+        else:
+            text = f"{count} of {total} members {'accepts' if count == 1 else 'accept'} SQL"
     worst_first = sorted(filter(attrgetter("reason"), state.members), key=attrgetter("liveness"), reverse=True)
     remarks = []
     for reason, members in grouped((member.reason, member) for member in worst_first).items():
@@ -236,7 +244,7 @@ def _describe_members(state: DatabaseState) -> str:
     problems = "; ".join(filter(None, (*remarks, _describe_partition(state))))
     if not problems:
         return text
-    return f"{text}, but {problems}" if live == total else f"{text}; {problems}"
+    return f"{text}, but {problems}" if is_all_well else f"{text}; {problems}"
 
 
 def _name_members(state: DatabaseState, members: Sequence[Member]) -> str:

@@ -1,4 +1,4 @@
-"""Find the database's endpoints that do not answer, so that their timeouts overlap and are spent only once."""
+"""Find the database's endpoints that do not answer, concurrently, so that their timeouts overlap."""
 
 import socket
 import struct
@@ -12,12 +12,16 @@ from meshproof.analysis.formation.members import PlannedMember, database_of
 from meshproof.concurrency import map_concurrently
 from meshproof.logs import ignore_errors
 from meshproof.model.database_condition import Endpoint
+from meshproof.model.facts.database import SqlPort
 from meshproof.model.fleet import Fleet
 from meshproof.probes.database.https import client_context, https_get
 from meshproof.probes.database.interface import Dialer
 
 TIMEOUT = timedelta(seconds=5)
 """The time after which an endpoint counts as silent. Allows for two retransmissions of a SYN."""
+
+SECOND_TIMEOUT = timedelta(seconds=15)
+"""The timeout of the second attempt at a SQL port. It is long, because a busy runner delays the tunnels."""
 
 SSL_REQUEST = struct.pack("!II", 8, 80877103)
 """The first message of PostgreSQL's wire protocol. Its answer needs neither a login nor a quorum."""
@@ -37,13 +41,31 @@ def find_silent(
     def times_out(endpoint: Endpoint) -> bool:
         start = time.monotonic()
         if endpoint[2] == database_of(fleet.plan).sql_port:
-            answered = _answers_sql(dialer, endpoint)
+            answered = _answers_sql(dialer, endpoint, TIMEOUT)
         else:
             answered = https_get(dialer, *endpoint, "/health", None, within=TIMEOUT).status is not None
         return not answered and time.monotonic() - start >= TIMEOUT.total_seconds()
 
     endpoints = [endpoint for region in regions for endpoint in _endpoints(fleet, members, region)]
     return frozenset(endpoint for endpoint, is_silent in map_concurrently(times_out, endpoints) if is_silent)
+
+
+def probe_sql_ports(fleet: Fleet, dialer: Dialer, members: Iterable[PlannedMember]) -> tuple[SqlPort, ...]:
+    """Try each pod's SQL port from its own region, and again if that fails. Health endpoints do not use that port.
+
+    A region is left out if its clients may not connect, or if `database.access.addresses` leads to any of its pods.
+    """
+    port = database_of(fleet.plan).sql_port
+    direct = {region for region, _, _ in fleet.database.addresses} if fleet.database else set()
+
+    def probe(member: PlannedMember) -> SqlPort:
+        endpoint = member.region, member.name, port
+        if any(_answers_sql(dialer, endpoint, timeout) for timeout in (TIMEOUT, SECOND_TIMEOUT)):
+            return SqlPort(member.region, member.pod, answers=True)
+        return SqlPort(member.region, member.pod, answers=False, detail=dialer.last_error(*endpoint))
+
+    pods = [pod for pod in members if pod.region not in direct and may_log_in(fleet, pod.region, pod.region)]
+    return tuple(result for _, result in map_concurrently(probe, pods))
 
 
 def _endpoints(fleet: Fleet, members: Sequence[PlannedMember], region: str) -> Iterator[Endpoint]:
@@ -58,10 +80,10 @@ def _endpoints(fleet: Fleet, members: Sequence[PlannedMember], region: str) -> I
             yield region, member.name, database.console_port
 
 
-def _answers_sql(dialer: Dialer, endpoint: Endpoint) -> bool:
+def _answers_sql(dialer: Dialer, endpoint: Endpoint, timeout: timedelta) -> bool:
     with (
         ignore_errors(f"connecting to {endpoint[1]} from {endpoint[0]}", OSError),
-        socket.create_connection(dialer.forward(*endpoint), TIMEOUT.total_seconds()) as connection,
+        socket.create_connection(dialer.forward(*endpoint), timeout.total_seconds()) as connection,
     ):
         connection.sendall(SSL_REQUEST)
         answer = connection.recv(1)

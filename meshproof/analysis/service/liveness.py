@@ -22,6 +22,7 @@ from meshproof.analysis.service.health import REJECTED_REQUEST
 from meshproof.model.availability import State
 from meshproof.model.database_condition import PodListing
 from meshproof.model.facts import Database, DatabasePod, HealthResponse
+from meshproof.model.facts.database import SqlPort
 from meshproof.model.plan import Plan
 from meshproof.model.unreachable import lost_regions
 
@@ -31,7 +32,7 @@ class Liveness(IntEnum):
 
     READY = 1
     UNREADY = 2
-    """The member is live, but may be gone at any moment: it counts for the present quorum, not for the next loss."""
+    """The member is live, but serves no clients or may be gone soon: it counts for the quorum, not the next loss."""
     UNKNOWN = 3
     """The member may be live or dead."""
     DEAD = 4
@@ -48,6 +49,7 @@ class Member:
         reason: why it is not ready, to follow "is" or "are"; "" if it is ready, or if no source reports on it.
         detail: the error or the status behind the reason, if any.
         is_planned: False for a dead node that another one has replaced. It may still have replicas.
+        accepts_sql: whether its SQL port answers; None if that is not known.
     """
 
     name: str
@@ -57,6 +59,7 @@ class Member:
     reason: str = ""
     detail: str = ""
     is_planned: bool = True
+    accepts_sql: bool | None = None
 
     @property
     def is_live(self) -> bool:
@@ -115,7 +118,7 @@ def _unlisted_pods(plan: Plan, database: Database) -> Iterator[PlannedMember]:
 
 @dataclass(frozen=True)
 class _Sources:
-    """The sources of a database member's liveness: its region, liveness record, metrics, pod and health endpoint."""
+    """The sources of a database member's liveness: its region, liveness record, metrics, pod and ports."""
 
     plan: Plan
     database: Database | None
@@ -123,18 +126,19 @@ class _Sources:
 
     def member(self, name: str, region: str, pod: PlannedMember | None, *, live: bool | None, node: str = "") -> Member:
         signs = [*self._of_region(region), *self._of_liveness(pod, live), *self._of_node(node)]
-        if pod:
-            signs += (*self._of_pod(pod), *self._of_replies(pod))
+        signs += self._of_pod_and_ports(pod) if pod else ()
         liveness = max((sign.liveness for sign in signs), default=Liveness.READY)
         worst = max((sign for sign in signs if sign.reason), key=attrgetter("liveness"), default=Sign(liveness))
-        return Member(name, region, node, liveness, worst.reason, worst.detail)
+        port = self._sql_port(pod) if pod else None
+        accepts_sql = port.answers if port else None
+        return Member(name, region, node, liveness, worst.reason, worst.detail, accepts_sql=accepts_sql)
 
     def possibly_in(self, member: Member, pod: PlannedMember) -> Member:
         """Return `member` with its liveness lowered to that of `pod`, if it may run in that pod and that is worse.
 
         It is meant for a database member whose pod is unknown.
         """
-        signs = (*self._of_pod(pod), *self._of_replies(pod)) if member.region in ("", pod.region) else ()
+        signs = self._of_pod_and_ports(pod) if member.region in ("", pod.region) else ()
         for sign in signs:
             if sign.liveness > member.liveness:
                 member = replace(member, liveness=sign.liveness, reason=f"possibly {sign.reason}", detail=sign.detail)
@@ -172,6 +176,16 @@ class _Sources:
             if link.source == node and link.healthy is False:
                 yield Sign(Liveness.UNREADY, "not replicating", link.detail)
 
+    def _of_pod_and_ports(self, pod: PlannedMember) -> Iterator[Sign]:
+        yield from self._of_pod(pod)
+        yield from self._of_replies(pod)
+        if (port := self._sql_port(pod)) and not port.answers:
+            yield Sign(Liveness.UNREADY, "unavailable to SQL clients", port.detail)
+
+    def _sql_port(self, pod: PlannedMember) -> SqlPort | None:
+        ports = conclusive_sql_ports(self.database, pod.region) if self.database else ()
+        return next((port for port in ports if port.pod == pod.pod), None)
+
     def _of_pod(self, member: PlannedMember) -> Iterator[Sign]:
         if member.region not in self.listing.regions:
             return
@@ -205,6 +219,16 @@ def pod_sign(pod: DatabasePod) -> Sign | None:
     if pod.terminating:
         return Sign(Liveness.UNREADY, "terminating")
     return None if pod.ready else Sign(Liveness.UNREADY, "not Ready")
+
+
+def conclusive_sql_ports(database: Database, region: str) -> Sequence[SqlPort]:
+    """Return the results for the SQL ports of a region's database pods, if they show the state of those ports.
+
+    They do not if none answered although a member of the region served a login, as when only the pods' names fail.
+    """
+    ports = [port for port in database.sql_ports if port.region == region]
+    has_served = any(login.node and (login.node_region or login.region) == region for login in database.gateways)
+    return () if has_served and not any(port.answers for port in ports) else ports
 
 
 def conclusive_replies(database: Database, region: str) -> Sequence[HealthResponse]:

@@ -301,6 +301,16 @@ class HealthResponse:
 
 
 @dataclass(frozen=True)
+class SqlPort:
+    """Whether a pod's SQL port answers clients. That needs neither a login nor a quorum. `detail` is the error."""
+
+    region: str
+    pod: str
+    answers: bool
+    detail: str = ""
+
+
+@dataclass(frozen=True)
 class ZoneConfiguration:
     """A CockroachDB zone configuration: its target ("RANGE default") and its `CONFIGURE ZONE` statement."""
 
@@ -327,6 +337,7 @@ class Database(FactFamily):
         licence_expiry: seconds until the licence expires; 0 without one, negative if expired, None if not reported.
         gaps: `Gap.parts` names the incomplete fields.
         read_at: when the reading began; None in older recordings.
+        sql_ports: a result for each pod whose SQL port was tried.
     """
 
     EXTRA_PARTS = ("liveness", "stores", "cluster_id", "hidden_tables")
@@ -354,3 +365,4 @@ class Database(FactFamily):
     canaries: tuple[CanaryResult, ...] = ()
     decommissioned: tuple[tuple[str, str], ...] = ()
     read_at: datetime | None = field(default=None, compare=False)
+    sql_ports: tuple[SqlPort, ...] = ()

@@ -13,6 +13,7 @@ from meshproof.kube.errors import ExecFailed, ProbeError
 from meshproof.model.database_condition import Endpoint
 from meshproof.model.facts import COCKROACHDB, CrossRegionRead, Database, Gap, ReplicationCount
 from meshproof.model.network_use import NetworkUse
+from meshproof.probes.database.endpoints import probe_sql_ports
 from meshproof.probes.database.factory import member_cache, open_database, regions_without_client
 from meshproof.probes.database.interface import DatabaseAdapter
 from meshproof.probes.database.tunnel import Tunnels
@@ -86,7 +87,7 @@ def query_database(
 
 
 def without_clients(facts: Database, region: str, error: Exception) -> Database:
-    """Return `facts` with the gateway, health and canary results of `region` replaced by a gap for `error`.
+    """Return `facts` with the gateway, port, health and canary results of `region` replaced by a gap for `error`.
 
     It is for a region without a probe pod, whose requests were never sent.
     """
@@ -95,6 +96,7 @@ def without_clients(facts: Database, region: str, error: Exception) -> Database:
         facts,
         gateways=tuple(gateway for gateway in facts.gateways if gateway.region != region),
         health=tuple(reply for reply in facts.health if reply.region != region),
+        sql_ports=tuple(port for port in facts.sql_ports if port.region != region),
         canaries=tuple(canary for canary in facts.canaries if canary.region != region),
         gaps=(*facts.gaps, gap),
     )
@@ -133,6 +135,7 @@ def observe_without_login(clusters: Clusters, tunnels: Tunnels, unlisted: Collec
     parts = (*adapter.STATUS_PARTS, *adapter.WRITE_PARTS, "gateways")
     gap = Gap("", "SQL queries", "needs database.access", parts)
     facts = Database(plan.engine, pods=members.pods, gaps=(gap,), read_at=datetime.now(UTC))
+    facts = replace(facts, sql_ports=probe_sql_ports(clusters.fleet, tunnels, members))
     client = console.ConsoleClient(None, tunnels, clusters.fleet.plan)
     if plan.engine != COCKROACHDB:
         return replace(facts, health=client.health(members, patroni.LIVENESS, patroni.READINESS))

@@ -7,6 +7,7 @@ import pytest
 
 from meshproof.lab.tools.properties import FILE, broken_properties, read_trial
 from meshproof.reporting.terminal import SCREEN_COLUMNS, format_summary
+from tests.cases.replays import replay_in_process
 from tests.cases.stored_causes import NAMES, assert_stored_causes
 from tests.cases.whole_replay import WholeReplay
 
@@ -44,3 +45,12 @@ def test_all_properties_hold(recording, tmp_path):
         labels = [line.split("  ")[0] for line in lines[-1 - lines[::-1].index("") :][2:]]
         assert list(filter(None, labels)) == ["Not observed", "Report"]
     assert_stored_causes(NAMES[recording.resolve()], report)
+
+
+@pytest.mark.parametrize(("how", "region"), [("drop", "us-east-2"), ("refuse", "us-west-1")])
+def test_a_member_that_drops_or_refuses_sql_is_not_counted(how, region, tmp_path):
+    recording = Path(__file__).parent / f"aws-calico/{how}-tcp-26257-cockroachdb-node-2"
+    report = replay_in_process(recording, tmp_path)
+
+    assert f"2 of 3 members accept SQL; {region}/cockroachdb-0 is unavailable to SQL clients" in report["database"]
+    assert "3 of 3 members" not in str(report)

@@ -14,6 +14,7 @@ from meshproof.model.facts import COCKROACHDB, DatabasePod
 from meshproof.model.facts.operation import OperationResult
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet
 from meshproof.model.unreachable import UnreachableCluster
+from meshproof.probes.database import endpoints
 from meshproof.probes.database.cockroachdb import adapter, console, rebalancing
 from meshproof.probes.database.https import HttpsResponse, no_response
 from meshproof.probes.database.interface import DatabaseError, OperationResponse, SessionError
@@ -39,6 +40,7 @@ class Scenario:
         self.cluster.errors["CREATE DATABASE"] = ("53400", "this test needs no more than the attempt")
         self.cluster.rows = _NoFile()
         self.cluster.nodes, self.pods, self.unreachable = [], {}, []
+        self.closed_sql_ports = set()  # node numbers
         for region, size in by_region:
             for ordinal in range(size):
                 number, pod = len(self.cluster.nodes) + 1, f"cockroachdb-{ordinal}"
@@ -93,7 +95,7 @@ class Scenario:
     def adapter(self):
         access = DatabaseAccess("root", "ca.crt")
         fleet = Fleet(self.plan, "attach", (), frozenset({Capability.DATABASE}), database=access)
-        return adapter.CockroachDB(fleet, _Dialer(self.cluster), MemberCache(self.plan))
+        return adapter.CockroachDB(fleet, _Dialer(self.cluster, self.closed_sql_ports), MemberCache(self.plan))
 
     def read_status(self):
         facts = self.adapter().read_status()
@@ -125,8 +127,8 @@ class _NoFile:
 class _Dialer:
     """Returns the cluster itself as the address of any host."""
 
-    def __init__(self, cluster):
-        self.cluster = cluster
+    def __init__(self, cluster, closed_sql_ports):
+        self.cluster, self.closed_sql_ports = cluster, closed_sql_ports
 
     def forward(self, region, host, port):
         return self.cluster
@@ -179,6 +181,12 @@ def _get(dialer, region, host, port, path, ca_file, *, within):
     return HttpsResponse(status, body.encode(), "", datetime.now(UTC))
 
 
+def _answers_sql(dialer, endpoint, timeout):
+    region, host, _ = endpoint
+    node = [node for node in dialer.cluster.nodes if node.region == region][int(re.match(r"cockroachdb-(\d)", host)[1])]
+    return node.running and node.number not in dialer.closed_sql_ports
+
+
 def _in_turn(function, items):
     return [(item, function(item)) for item in items]
 
@@ -189,6 +197,7 @@ def connected():
     with (
         patch.multiple(adapter, open_connection=_Session, SqlSession=lambda session: session),
         patch.multiple(console, https_get=_get, map_concurrently=_in_turn),
+        patch.multiple(endpoints, _answers_sql=_answers_sql, map_concurrently=_in_turn),
         patch.multiple(rebalancing, METRICS_TIMEOUT=timedelta(0), REBALANCE_TIMEOUT=timedelta(0)),
         patch("meshproof.probes.database.https.map_concurrently", _in_turn),
         patch("meshproof.probes.database.members.map_concurrently", _in_turn),
