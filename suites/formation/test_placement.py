@@ -19,7 +19,7 @@ from meshproof.analysis.formation.placement import (
     with_survival_advice,
 )
 from meshproof.analysis.service.headroom import MIN_FREE_DISK
-from meshproof.analysis.service.health import check_ranges, node_subject
+from meshproof.analysis.service.health import check_ranges, live_counts, node_subject
 from meshproof.model.facts import (
     Database,
     Placement,
@@ -51,11 +51,15 @@ def test_no_range_is_under_replicated(plan: Plan, database: Database) -> Verdict
     A nearly full store is only an advisory, as are tripped replica circuit breakers without another range problem.
     """
     found = check_ranges(plan, database)
+    uncounted = sum((count.ranges or 0) - (count.leaders or 0) for count in live_counts(database))
+    leaders = "0 leaderless ranges"
+    if uncounted > 0:
+        leaders = f"0 stalled ranges; no leader is counted for {uncounted}, as when leaders move or ranges are idle"
     return conclude(
         expected="every range is fully replicated, has a leader and makes progress",
         examined=found.examined,
         what="database nodes",
-        measured="0 under-replicated, 0 unavailable and 0 leaderless ranges",
+        measured=f"0 under-replicated, 0 unavailable and {leaders}",
         violations=[*found.violations, *_full_stores(database)],
         gaps=found.gaps,
     )

@@ -5,6 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 from meshproof.analysis.service.indicator import Kind
 from meshproof.analysis.service.measure import check_end_state, check_service, coverage_remarks
+from meshproof.analysis.service.state import is_only_doubt
 from meshproof.analysis.survival.outages import final_read_gaps, history_findings
 from meshproof.analysis.watch.downtime import Service, Totals
 from meshproof.analysis.watch.loss import MIN_LOSS_S
@@ -99,14 +100,15 @@ def _total_downtime(totals: Totals) -> float:
 def _check_final_health(plan: Plan, result: WatchResult) -> Findings:
     """Check that the database was healthy when `meshproof watch` ended.
 
-    An unhealthy one is only a gap if the rejoin budget had not run out, or if other observations failed.
+    An unhealthy one is only a gap if the rejoin budget had not run out, if other observations failed, or if its
+    health is only in doubt.
     """
     if not result.unhealthy:
         return Findings()
     expected = f"healthy within {plan.budgets.rejoin.total_seconds():g} s of the change"
     finding = Finding("the database", expected, f"not healthy at the end: {result.unhealthy}")
     unobserved = result.totals.unobserved or any(indicator.unknown for indicator in result.totals.indicators)
-    if result.overdue and not unobserved:
+    if result.overdue and not unobserved and not is_only_doubt(result.unhealthy):
         return Findings(violations=[finding])
     return Findings(gaps=[finding])
 

@@ -140,11 +140,13 @@ def check_links(plan: Plan, database: Database) -> Verdict:
     for source, target in _expected_links(replace(database, nodes=current_nodes(plan, database))):
         pairs[region_of_node(plan, nodes[source]), region_of_node(plan, nodes[target])].append((source, target))
     violations, missing = [], []
+    masked = masked_links(database)
     for (source_region, target_region), links in pairs.items():
         subject = PathRef("nodes of " + RegionRef(source_region), "nodes of " + RegionRef(target_region))
         reported = [known[link] for link in links if link in known]
         broken = [link for link in reported if link.healthy is False]
-        unreported = len(links) - sum(link.healthy is not None or link.unused for link in reported)
+        settled = (link.healthy is not None or link.unused or link.source in masked for link in reported)
+        unreported = len(links) - sum(settled)
         if broken:
             observed = f"{len(broken)} of {pluralize(len(links), 'connection')} not healthy"
             detail = f": {broken[0].detail}" if broken[0].detail else ""
@@ -163,7 +165,7 @@ def check_links(plan: Plan, database: Database) -> Verdict:
             f"{source} -> {target}: {len(links)} healthy" for (source, target), links in pairs.items()
         ),
         violations=violations or list(failing_heartbeats(database)),
-        gaps=[*gap_findings(database.gaps, "links", "nodes"), *missing],
+        gaps=[*gap_findings(database.gaps, "links", "nodes"), *missing, *masked.values()],
         remarks=[f"not counted as broken: {pluralize(unused, 'connection')} that no node has needed"] * bool(unused),
     )
 
@@ -182,9 +184,29 @@ def failing_heartbeats(database: Database) -> Iterator[Finding]:
 
 def with_failing_heartbeats(database: Database) -> list[ReplicationCount]:
     """Return the metrics of the database nodes that count more broken connections than the dead nodes can explain."""
+    explicable = CONNECTION_CLASSES * sum(node.live is False for node in database.nodes)
+    return [count for count in live_counts(database) if (count.broken_links or 0) > explicable]
+
+
+def masked_links(database: Database) -> dict[str, Finding]:
+    """Return, by node, a gap for each count of broken connections that dead nodes may explain, but need not.
+
+    The gauge does not name the peers. It is put down to the dead nodes only if the node has a latency to every live
+    peer, and counts no more than one connection for each dead node, or than every other node that counts any.
+    """
     dead = {node.name for node in database.nodes if node.live is False}
-    counts = (count for count in database.counts if count.node not in dead)
-    return [count for count in counts if (count.broken_links or 0) > CONNECTION_CLASSES * len(dead)]
+    failing = {count.node: count.broken_links for count in live_counts(database) if count.broken_links}
+    are_dead_known = all(node.live is not None for node in database.nodes)
+    peers = {node.name for node in database.nodes} - dead
+    unmeasured = {link.source for link in database.links if link.healthy is None and link.target in peers}
+    found = {}
+    for node, count in failing.items() if dead or not are_dead_known else ():
+        usual = max(len(dead), min((value for other, value in failing.items() if other != node), default=0))
+        if node in unmeasured or count > usual or not are_dead_known:
+            observed = f"it counts {pluralize(count, 'broken connection')}, and a dead node may hide one to a live node"
+            advice = "; decommission the dead nodes that will not return" if dead else ""
+            found[node] = Finding(node_subject(database, node), "healthy connections", observed + advice)
+    return found
 
 
 def _expected_links(database: Database) -> list[tuple[str, str]]:
@@ -207,7 +229,7 @@ def _expected_links(database: Database) -> list[tuple[str, str]]:
 def check_ranges(plan: Plan, database: Database) -> Findings:
     """Check that every range is fully replicated, has a leader and makes progress, by `database.counts`."""
     dead = {node.name for node in database.nodes if node.live is False}
-    counts = [count for count in database.counts if count.node not in dead]  # over SQL, their last gauges remain
+    counts = live_counts(database)
     missing = gap_findings(database.gaps, "counts") or list(_unreported_nodes(plan, database, counts))
     found = Findings(gaps=list(missing), examined=len(counts))
     moving = any(unit.moving for unit in database.placement)
@@ -233,6 +255,12 @@ def check_ranges(plan: Plan, database: Database) -> Findings:
     if has_only_breakers:
         found.violations = list(map(_as_only_symptom, found.violations))
     return found
+
+
+def live_counts(database: Database) -> list[ReplicationCount]:
+    """Return the gauges of the nodes that are not known to be dead. Over SQL, a dead node's last gauges remain."""
+    dead = {node.name for node in database.nodes if node.live is False}
+    return [count for count in database.counts if count.node not in dead]
 
 
 def _check_uncounted_ranges(database: Database, dead: Set[str]) -> Findings:
@@ -298,14 +326,24 @@ def _check_leaders(counts: Sequence[ReplicationCount]) -> Findings:
         found.violations.append(Finding(subject, expected, observed, cause=_NO_PROGRESS))
     elif not any(count.ranges for count in counts):
         found.gaps.append(Finding(subject, expected, "no node reports a range"))
+    found.gaps += doubtful_leaders(counts)
     return found
 
 
-def count_leaderless(nodes: Sequence[RangeSample | ReplicationCount]) -> int | None:
+def doubtful_leaders(counts: Sequence[ReplicationCount]) -> list[Finding]:
+    """Return a gap if ranges lack a leader, and the gauges show neither that they are idle nor that some are busy."""
+    if count_leaderless(counts) != 0 or not (most := count_leaderless(counts, at_most=True)):
+        return []
+    observed = f"{pluralize(most, 'range')} without a leader may be idle or busy"
+    return [Finding("the database", "a leader for every range", observed)]
+
+
+def count_leaderless(nodes: Sequence[RangeSample | ReplicationCount], *, at_most: bool = False) -> int | None:
     """Return the number of ranges without a leader, from the gauges of all live nodes; None if a gauge is missing.
 
     Idle (quiescent) ranges are not counted: with an epoch-based lease, they may elect a leader only on a request.
-    The gauge of quiescence counts replicas, so the share of idle ranges is assumed to equal that of idle replicas.
+    The gauge of quiescence counts replicas, and does not say whose leaders are missing. So as many as the idle share of
+    the ranges are left out or, with `at_most`, only those for which no replica is left that is awake.
     """
 
     def total(gauge: str) -> int | None:
@@ -322,7 +360,7 @@ def count_leaderless(nodes: Sequence[RangeSample | ReplicationCount]) -> int | N
     if quiescent and missing > LEADER_SKEW * ranges:
         if not replicas:
             return None
-        missing -= round(ranges * quiescent / replicas)
+        missing = min(missing, replicas - quiescent) if at_most else missing - round(ranges * quiescent / replicas)
     return missing if missing > LEADER_SKEW * ranges else 0
 
 

@@ -54,7 +54,8 @@ class Indicator:
     Attributes:
         symptom: the worst that was seen, such as "up to 3 ranges without a leader".
         seconds: for how long the symptom was present in total.
-        doubtful: further seconds in which it seemed present, but statements were refused or a control was missing.
+        doubtful: further seconds in which it seemed present, but statements were refused, a control was missing, or
+            the ranges without a leader may have been idle.
         streak: the number of consecutive observations at the end that show it.
         unknown: what could not be observed, or "".
         worse: how the last observation falls short of the baseline, or "". Only for REDUNDANCY.
@@ -89,7 +90,7 @@ def add_up(indicators: Iterable[Indicator]) -> list[Indicator]:
         )
         totals[indicator.kind, indicator.subject] = replace(
             indicator,
-            symptom=max(indicator, earlier, key=lambda part: (part.seconds, part.crashes)).symptom,
+            symptom=max(indicator, earlier, key=lambda part: (part.seconds, part.crashes, part.doubtful)).symptom,
             seconds=earlier.seconds + indicator.seconds,
             doubtful=earlier.doubtful + indicator.doubtful,
             unknown=earlier.unknown or indicator.unknown,

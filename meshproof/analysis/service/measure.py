@@ -85,9 +85,8 @@ def check_service(
         elif indicator.unknown:
             found.gaps.append(Finding(subject, expected, indicator.unknown))
         elif indicator.seconds + indicator.doubtful > budget:
-            found.gaps.append(
-                Finding(subject, expected, f"{indicator.describe()}, but its probe pod may have been down")
-            )
+            doubt = "they may have been idle" if indicator.kind is Kind.RANGES else "its probe pod may have been down"
+            found.gaps.append(Finding(subject, expected, f"{indicator.describe()}, but {doubt}"))
         elif indicator.streak >= _CONFIRMATIONS.get(indicator.kind, 1):
             found.gaps.append(Finding(subject, expected, f"{indicator.describe()}, and still at the end"))
         elif (

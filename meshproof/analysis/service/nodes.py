@@ -72,8 +72,12 @@ def measure_ranges(
 
     unavailable = beyond_prediction(partial(_sum, UNAVAILABLE.gauge), of_ranges=True)
     yield _indicator(Kind.RANGES, UNAVAILABLE.metric, UNAVAILABLE.what, unavailable, window)
-    leaderless = beyond_prediction(_leaderless, of_ranges=True)
-    yield _indicator(Kind.RANGES, "replicas_leaders", "ranges without a leader", leaderless, window)
+    busy, at_most = (
+        _indicator(Kind.RANGES, "replicas_leaders", "ranges without a leader", levels, window)
+        for levels in (beyond_prediction(partial(_leaderless, at_most=flag), of_ranges=True) for flag in (False, True))
+    )
+    doubtful = max(0.0, at_most.seconds - busy.seconds)
+    yield replace(busy, doubtful=doubtful, symptom=(at_most if doubtful else busy).symptom)
     for symptom in STALLS:
         levels = beyond_prediction(partial(_sum, symptom.gauge), of_ranges=False)
         yield _indicator(Kind.RANGES, symptom.metric, symptom.what, levels, window)
@@ -116,8 +120,8 @@ def _sum(gauge: str, snapshot: _Snapshot[RangeSample]) -> int | None:
     return 0 if all_were_read else None
 
 
-def _leaderless(snapshot: _Snapshot[RangeSample]) -> int | None:
-    return count_leaderless(_majority(snapshot))
+def _leaderless(snapshot: _Snapshot[RangeSample], *, at_most: bool) -> int | None:
+    return count_leaderless(_majority(snapshot), at_most=at_most)
 
 
 def _measure_liveness(plan: Plan, snapshots: Sequence[_Snapshot[RangeSample]], window: Window) -> Indicator:

@@ -17,6 +17,9 @@ from meshproof.analysis.service.health import (
     check_readiness,
     check_standbys,
     count_leaderless,
+    doubtful_leaders,
+    live_counts,
+    masked_links,
     missing_nodes,
     with_failing_heartbeats,
 )
@@ -31,6 +34,8 @@ from meshproof.model.unreachable import lost_regions
 from meshproof.model.verdict import Finding, Findings
 
 _INCOMPLETE_METRICS = "its metrics about ranges are incomplete"
+
+_DOUBT = "its health is not confirmed: "
 
 
 @dataclass(frozen=True)
@@ -139,6 +144,8 @@ class DatabaseState:
                 return Quorum(None, unknown=f"a member reports {symptom.what}")
         if leaderless is None or not any(count.ranges for count in counts):
             return Quorum(None, unknown=_INCOMPLETE_METRICS)
+        if doubts := doubtful_leaders(counts):
+            return Quorum(None, unknown=doubts[0].observed)
         return Quorum(True)
 
     @property
@@ -261,8 +268,9 @@ class DatabaseState:
             gaps += check_links(self.plan, database).findings
         if database.canaries:  # a poll runs none
             gaps += check_canaries(self.plan, database.canaries).gaps
-        for gap in gaps:
-            yield Obstacle(_describe(gap), is_fault=False)
+        doubts = [*masked_links(database).values(), *doubtful_leaders(live_counts(database))]
+        for gap in sorted(gaps, key=doubts.__contains__):  # a doubt is the `problem` only if there is no other
+            yield Obstacle(_DOUBT * (gap in doubts) + _describe(gap), is_fault=False)
 
     def _check_data(self, database: Database) -> Findings:
         if not has_primary(database):  # that some replica is moving excuses nothing here
@@ -285,6 +293,14 @@ def _failed_requests(database: Database) -> Iterator[Obstacle]:
 
 def _describe(finding: Finding) -> str:
     return f"{finding.subject}: {finding.observed}"
+
+
+def is_only_doubt(problem: str) -> bool:
+    """Return whether a `DatabaseState.problem` says only that a connection may be masked, or a range may lack a leader.
+
+    All members are then ready and all data is replicated. No outage starts, but no recovery is late because of it.
+    """
+    return problem.startswith(_DOUBT)
 
 
 def decide_writes(earlier: DatabaseCondition, state: DatabaseState) -> DatabaseCondition:

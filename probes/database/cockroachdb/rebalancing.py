@@ -5,7 +5,13 @@ from dataclasses import replace
 from datetime import timedelta
 
 from meshproof.analysis.formation.placement import MIN_REGIONS, replica_layout
-from meshproof.analysis.service.health import check_ranges, failing_heartbeats
+from meshproof.analysis.service.health import (
+    check_ranges,
+    doubtful_leaders,
+    failing_heartbeats,
+    live_counts,
+    masked_links,
+)
 from meshproof.model.facts import Database, Gap, Placement, ReplicationCount
 from meshproof.model.plan import Plan
 from meshproof.polling import poll
@@ -31,7 +37,7 @@ def await_healthy_ranges(
     other_gaps = [gap for gap in facts.gaps if "counts" not in gap.parts]
 
     def has_no_symptom(current: Database) -> bool:
-        if any(failing_heartbeats(current)):
+        if any(failing_heartbeats(current)) or masked_links(current) or doubtful_leaders(live_counts(current)):
             return False
         return not check_ranges(plan, replace(current, placement=())).violations  # also wait for replicas that move
 

@@ -268,7 +268,8 @@ def _infer_links(
     A node reports the latency 0 for a peer both if its heartbeats to that peer fail and if it has never dialled it
     (`getNetworkActivity` in CockroachDB's pkg/server/status/recorder.go). Only its count in `broken` tells these cases
     apart. That count includes connections to dead nodes. How many of those to expect is taken from the counts of the
-    nodes that reach all live peers.
+    nodes that reach all live peers. A count within that may still hide a broken connection, so only 0 shows that a peer
+    was never dialled.
     """
     dead = {node.name for node in nodes if node.live is False}
     are_dead_known = bool(nodes) and all(node.live is not None for node in nodes)
@@ -285,9 +286,8 @@ def _infer_links(
             yield NodeLink(source, target, healthy=None, unused=True)
         elif target in dead or (are_dead_known and count > max(to_dead)):
             yield NodeLink(source, target, healthy=False)
-        else:  # a node that is dialled dials back
-            is_mutual = latencies[target].get(source) == 0
-            yield NodeLink(source, target, healthy=None, unused=is_mutual and count <= min(to_dead))
+        else:
+            yield NodeLink(source, target, healthy=None)
 
 
 @parsing("kv_store_status")

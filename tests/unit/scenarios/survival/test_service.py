@@ -79,7 +79,7 @@ def test_damage_after_healing_violates(tmp_path, change, text):
         pytest.param({"extra_latency": 0.4}, Outcome.MET, id="a distant quorum"),
         pytest.param({"gauges": {"ranges": 1000, "leaders": 995}}, Outcome.MET, id="leaders move"),
         pytest.param(
-            {"gauges": {"ranges": 1000, "leaders": 700, "quiescent": 900, "replicas": 3000}},
+            {"gauges": {"ranges": 1000, "leaders": 700, "quiescent": 2995, "replicas": 3000}},
             Outcome.MET,
             id="idle ranges",
         ),
@@ -97,3 +97,11 @@ def test_no_evidence_of_damage(tmp_path, change, outcome):
     assert NO_CANARY in verdict.remarks
     assert was_held(outage)
     assert describe_harm(PLAN, outage, []) == ""
+
+
+def test_ranges_without_a_leader_that_may_be_busy_end_the_fault_and_are_inconclusive(tmp_path):
+    outage = record(tmp_path, "lose", {"gauges": {"ranges": 1000, "leaders": 700, "quiescent": 900, "replicas": 3000}})
+    verdict = test_failover.test_failover_after_pod_loss(PLAN, [outage])
+    assert verdict.outcome is Outcome.INCONCLUSIVE
+    assert "but they may have been idle" in " ".join(finding.observed for finding in verdict.findings)
+    assert not was_held(outage)

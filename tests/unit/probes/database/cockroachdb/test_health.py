@@ -53,7 +53,8 @@ def unmet(plan, facts):
         ({"unreachable": {7}, "broken_links": None}, {"DB-FORM-010": "inconclusive"}),
         ({"unreachable": {7}, "broken_links": 1}, {"DB-FORM-010": "violated"}),
         ({"ranges": 91, "replicas": 455, "quiescent": 455, "leaders": 0}, {"DB-FORM-013": "violated"}),
-        ({"replicas": 5000, "quiescent": 1000, "leaders": 800}, {}),
+        ({"replicas": 5000, "quiescent": 1000, "leaders": 800}, {"DB-FORM-013": "inconclusive"}),
+        ({"replicas": 5000, "quiescent": 4995, "leaders": 800}, {}),
         ({"leaders": 995, "cpu": 0.95}, {}),
     ],
 )
@@ -81,7 +82,8 @@ def test_the_last_gauges_of_a_replaced_node_do_not_count(cluster, database):
 
 
 def test_the_connections_to_a_replaced_node_do_not_count(cluster, database):
-    cluster.nodes[0].broken_links = 2
+    for node in cluster.nodes:
+        node.broken_links = 2
     cluster.nodes.append(Node(10, "us-east-1", cluster.tag, live=False))
     assert database.unhealthy_reason() == ""
 

@@ -49,7 +49,7 @@ class World:
         regions = {node.number: node.region for node in self.cluster.nodes}
         self.truth = Truth(regions, {}, dead=set(replaced))
         self._place_ranges()
-        self._leave_links_unused()
+        self.is_masked = self._leave_links_unused() and bool(replaced)  # a link that was never used may be broken
         self.cluster.refresh_gauges()
 
     def _place_ranges(self):
@@ -68,11 +68,13 @@ class World:
             self.cluster.ranges.append(Range(number, start, database, table, voters, others))
 
     def _leave_links_unused(self):
+        """Return whether there is such a link."""
         shared = {pair for voters in self.truth.voters.values() for pair in combinations(sorted(voters), 2)}
         for first, second in sorted(set(combinations(sorted(self.members), 2)) - shared):
             if self.random.random() < 0.2:
                 self.cluster.nodes[first - 1].unreachable.add(second)
                 self.cluster.nodes[second - 1].unreachable.add(first)
+        return any(node.unreachable & self.members for node in self.cluster.nodes)
 
     def break_something(self):
         """Return whether Kubernetes shows the change."""
@@ -233,8 +235,8 @@ def assert_exact(world, present):
     assert predicted(state) == actual(world)
     assert all(loss.is_certain for loss in state.losses)
     is_healthy = not (world.has_fault or world.is_under_replicated)
-    assert (not state.problem, not state.fault) == (is_healthy, is_healthy)
-    assert state.tolerates_loss == (is_healthy and not actual(world))
+    assert (not state.problem, not state.fault) == (is_healthy and not world.is_masked, is_healthy)
+    assert state.tolerates_loss == (is_healthy and not world.is_masked and not actual(world))
     for name in ["its system ranges"] if truth.stopped() & {"meta", "system"} else truth.stopped():
         assert name in present.summary
     assert "at least" not in present.summary
@@ -247,7 +249,7 @@ def assert_guard_and_writes_agree(world):
     facts, writes = scenario.observe()
     if not world.defects:
         is_healthy = not (world.has_fault or world.is_under_replicated)
-        assert (permits, writes) == (is_healthy, is_healthy)
+        assert (permits, writes) == (is_healthy and not world.is_masked, is_healthy)
     if world.has_member_fault:
         assert (permits, writes) == (False, False)
     if world.has_fault and world.defects.isdisjoint(STATEMENTS):

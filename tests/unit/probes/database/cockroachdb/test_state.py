@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from meshproof.analysis.service.liveness import conclusive_replies
-from meshproof.analysis.service.state import DatabaseState
+from meshproof.analysis.service.state import DatabaseState, is_only_doubt
 from meshproof.model.availability import State
 from meshproof.model.database_condition import DatabaseReading
 from meshproof.model.facts import CanaryResult
@@ -460,7 +460,32 @@ def outcomes(scenario):
     return {name: found.outcome.value for name, found in verdicts.items() if found.outcome is not Outcome.MET}
 
 
+def idle(replicas):
+    return tuple(node(number, replicas=5000, quiescent=replicas) for number in range(1, 10))
+
+
 NEVER_DIALLED = node(3, unreachable={9}), node(9, unreachable={3})
+MASKED = replaced_node, *(node(number, broken_links=2) for number in range(1, 10)), cut([3], [9]), cut([9], [3])
+"""Nodes 3 and 9 count one connection to the dead node and one to each other; the others count two to the dead node."""
+IDLE_OR_BUSY = node(3, leaders=400), *idle(4000)
+
+
+@pytest.mark.parametrize(("steps", "text"), [(MASKED, "a dead node may hide"), (IDLE_OR_BUSY, "600 ranges without")])
+def test_a_doubt_refuses_an_outage_but_is_no_fault(steps, text):
+    scenario = after(*steps)
+    reason = scenario.adapter().unhealthy_reason()
+    assert (text in reason, is_only_doubt(reason), scenario.present().state.fault) == (True, True, "")
+    assert not is_only_doubt(after(*steps, node(5, slow_raft=None)).adapter().unhealthy_reason())
+
+
+def test_a_database_whose_busy_ranges_may_lack_a_leader_is_not_said_to_serve():
+    headline = after(*IDLE_OR_BUSY).present().headline
+    assert headline == "Whether the database serves is unknown, since 600 ranges without a leader may be idle or busy"
+
+
+def test_failing_heartbeats_are_not_excused_if_the_dead_nodes_are_unknown():
+    scenario = after(node(3, broken_links=1), refuse("kv_node_liveness", FORBIDDEN))
+    assert outcomes(scenario)["DB-FORM-010"] == "inconclusive"
 
 
 @pytest.mark.parametrize(
@@ -469,7 +494,14 @@ NEVER_DIALLED = node(3, unreachable={9}), node(9, unreachable={3})
         (NEVER_DIALLED, {}),
         ((*NEVER_DIALLED, double(metrics_down=True)), {}),
         ((*NEVER_DIALLED, node(3, broken_links=2)), {"DB-FORM-010": "violated"}),
-        ((*NEVER_DIALLED, replaced_node), {}),
+        ((*NEVER_DIALLED, replaced_node), {"DB-FORM-010": "inconclusive"}),
+        ((replaced_node,), {}),
+        ((replaced_node, *(node(number, broken_links=2) for number in range(1, 10))), {}),
+        ((replaced_node, node(3, broken_links=2)), {"DB-FORM-010": "inconclusive"}),  # its latencies are stale
+        (MASKED, {"DB-FORM-010": "inconclusive"}),
+        (IDLE_OR_BUSY, {"DB-FORM-013": "inconclusive"}),
+        ((node(3, leaders=400), *idle(4995)), {}),
+        (idle(4000), {}),
         ((replaced_node, cut([3], [9])), {"DB-FORM-010": "violated"}),
         ((replaced_node, node(1, broken_links=3), cut([3], [9])), {"DB-FORM-010": "inconclusive"}),
         ((replaced_node, node(3, unreachable={9, 10})), {"DB-FORM-010": "inconclusive"}),
