@@ -44,7 +44,13 @@ from meshproof.model.sampling import (
 )
 from meshproof.probes.messages import BatchSpec, BpfProgram, CaptureState, Link, Response
 from meshproof.probes.observers.inventory import read_node
-from meshproof.probes.observers.mtu.capture import capture_filter, ciphertext_filter, dissect, encode_pcap
+from meshproof.probes.observers.mtu.capture import (
+    capture_filter,
+    ciphertext_filter,
+    cut_like_application_packet,
+    dissect,
+    encode_pcap,
+)
 from meshproof.probes.observers.mtu.crafted_packets import IP_IN_IP, UDP, build_udp_packet, encapsulate
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.routing.kernel import READ_DEVICES
@@ -328,7 +334,7 @@ class _EncapsulationObserver:
     def _leaked_packets(self, raw: _RawCapture, marks: set[bytes]) -> list[tuple[float, bytes]]:
         """Return captured packets that are not probes but have a pod address in their outer IP header.
 
-        At most one is returned per (protocol, source, destination).
+        At most one is returned per (protocol, source, destination), and only its headers.
         """
         pod_cidrs = self.clusters.fleet.plan.pod_cidrs
         by_flow: dict[bytes, tuple[float, bytes]] = {}
@@ -337,7 +343,8 @@ class _EncapsulationObserver:
             if any(address in cidr for address in outer for cidr in pod_cidrs) and not any(
                 mark in data for mark in marks
             ):
-                by_flow.setdefault(data[9:10] + data[12:20], (seconds, data))
+                # The filter has cut all but the datagrams that it could not tell from probes.
+                by_flow.setdefault(data[9:10] + data[12:20], (seconds, cut_like_application_packet(data)))
         return list(by_flow.values())[:MAX_LEAKED_FLOWS]
 
     def _read_devices(self, started: AgentResponses) -> dict[ProbePod, list[TunnelInterface]]:

@@ -115,7 +115,8 @@ def test_capture_applies_filter(pod, listeners):
         client.sendto(b"not to be seen", (LOOPBACK, 9))
     result = pod.run({"op": "stop", "name": name}).operations[0]
     packets = [base64.b64decode(data) for _seconds, _interface, _outgoing, data in result["packets"]]
-    assert any(b"to be seen" in packet for packet in packets)
+    assert {packet[22:26] for packet in packets if packet[9] == 17} == {struct.pack("!HH", 9, 8 + len(b"to be seen"))}
+    assert not any(b"to be seen" in packet for packet in packets)
     assert {struct.unpack_from("!4s", packet, 16)[0][1] for packet in packets if packet[9] == 17} == {66}
     assert result["lost"] == 0
     assert "error" in pod.run({"op": "stop", "name": name}).operations[0]

@@ -4,14 +4,23 @@ import base64
 import secrets
 import socket
 import struct
+from base64 import b64decode
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from meshproof.model.plan import Encapsulation, Encryption
 from meshproof.probes.agent.capture import attach_filter
-from meshproof.probes.observers.mtu.capture import SNAP_BYTES, capture_filter, ciphertext_filter, dissect, encode_pcap
+from meshproof.probes.observers.mtu.capture import (
+    SNAP_BYTES,
+    capture_filter,
+    ciphertext_filter,
+    dissect,
+    encode_pcap,
+    header_filter,
+)
 from meshproof.probes.observers.mtu.crafted_packets import (
     IP_IN_IP,
     UDP,
@@ -19,12 +28,15 @@ from meshproof.probes.observers.mtu.crafted_packets import (
     encapsulate,
     internet_checksum,
 )
+from meshproof.probes.observers.mtu.encapsulation import _EncapsulationObserver, _RawCapture
 
 PODS = (IPv4Network("192.168.0.0/18"), IPv4Network("192.168.64.0/18"))
 POD, OTHER_POD = IPv4Address("192.168.0.66"), IPv4Address("192.168.64.70")
 NODE, OTHER_NODE = IPv4Address("10.0.1.11"), IPv4Address("10.1.1.11")
 PORT = 20257
 RECORDED = Path(__file__).parent / "pcap"
+SECRET = b"password=hunter2;" * 20
+SEGMENT = struct.pack("!HHIIBBHHH", 40000, 5432, 1, 1, 8 << 4, 0x18, 500, 0, 0) + b"\1" * 12
 MAC = "66:00:00:01:00:02"
 INNER = build_udp_packet(POD, OTHER_POD, PORT, b"mark")
 
@@ -122,7 +134,7 @@ def test_captures_replies(apply_filter):
 
 def test_captures_any_outer_pod_address(apply_filter):
     assert apply_filter(outer(1, b"echo", source=POD))
-    assert apply_filter(outer(6, b"segment", destination=OTHER_POD))
+    assert apply_filter(outer(6, SEGMENT, destination=OTHER_POD))
 
 
 @pytest.mark.parametrize(
@@ -146,7 +158,55 @@ def test_rejects_unrelated_traffic(apply_filter, packet):
 
 
 def test_truncates_to_snapshot_length(apply_filter):
-    assert len(apply_filter(outer(6, bytes(1400), source=POD))) == SNAP_BYTES
+    assert len(apply_filter(build_udp_packet(POD, OTHER_POD, PORT, bytes(1400)))) == SNAP_BYTES
+
+
+APPLICATION_PACKETS = [
+    pytest.param(outer(6, SEGMENT + SECRET, source=POD), 52, id="TCP with options"),
+    pytest.param(over_udp(53, SECRET, destination=POD), 28, id="UDP"),
+    pytest.param(over_udp(53, b"hunter2", destination=POD), 28, id="UDP, shorter than a tunnel's headers"),
+    pytest.param(over_udp(6081, b"", destination=POD), 28, id="empty datagram to Geneve's port"),
+    pytest.param(outer(UDP, SECRET, source=POD, fragment=100), 20, id="later fragment"),
+    pytest.param(outer(1, bytes(8) + SECRET, source=POD), 20, id="ICMP"),
+    pytest.param(outer(132, SECRET, source=POD), 20, id="SCTP"),
+    pytest.param(outer(IP_IN_IP, outer(6, SEGMENT + SECRET), source=POD), 20, id="a pod's own tunnel"),
+]
+
+
+@pytest.mark.parametrize(("packet", "kept"), APPLICATION_PACKETS)
+def test_kernel_cuts_application_packets_after_their_headers(apply_filter, packet, kept):
+    assert apply_filter(packet) == packet[:kept]
+
+
+@pytest.mark.parametrize(
+    "packet",
+    [
+        *(case.values[0] for case in APPLICATION_PACKETS),
+        over_udp(PORT, SECRET, source=POD),
+        over_udp(4789, encapsulate(Encapsulation.VXLAN, over_udp(PORT, SECRET), vni=1, mac=MAC), source=POD),
+        outer(IP_IN_IP, over_udp(PORT, SECRET), source=POD),
+    ],
+    ids=range(len(APPLICATION_PACKETS) + 3),
+)
+def test_stored_packets_have_no_application_payload(apply_filter, packet):
+    observer = Mock(**{"clusters.fleet.plan.pod_cidrs": PODS})
+    raw = _RawCapture({}, [(1.0, apply_filter(packet))], set())
+    (leaked,) = _EncapsulationObserver._leaked_packets(observer, raw, {b"a probe's mark"})
+    assert b"hunter2" not in b64decode(encode_pcap([leaked]))
+    assert POD in (dissect(leaked[1]).outer_source, dissect(leaked[1]).outer_destination)
+
+
+@pytest.mark.parametrize("program", [header_filter([(POD, range(40000, 40001))])])
+def test_trace_cuts_packets_at_the_same_place(apply_filter):
+    syn = outer(6, SEGMENT[:13] + b"\2" + SEGMENT[14:] + SECRET, source=POD)
+    datagram = over_udp(40000, SECRET, source=POD)
+    for packet in (syn, datagram):
+        for wire in (
+            packet,
+            *(encapsulated(kind, packet=packet) for kind in (Encapsulation.VXLAN, Encapsulation.IPIP)),
+        ):
+            assert apply_filter(wire) == wire.removesuffix(SECRET)
+    assert not apply_filter(outer(6, SEGMENT + SECRET, source=POD))
 
 
 def test_rejects_too_many_cidrs():
