@@ -441,6 +441,8 @@ def test_join_lists_cover_all_regions(plan: Plan, workloads: Workloads) -> Verdi
 
 
 def _with_join_list(plan: Plan, workloads: Workloads, source: StatefulSet | DatabasePod, finding: Finding) -> Finding:
+    if finding.advice:
+        return finding
     if finding.advisory:
         return replace(finding, advice=NextCheck(f"Compare the list with {join_flag(plan, workloads)}."))
     text = f"In {source.region}, start {source.namespace}/{source.name} with {join_flag(plan, workloads)}."
@@ -467,16 +469,27 @@ def _check_join_list(
     elif missing:
         cause = "their entries are wrong" if entries.errors else "the list was not updated when regions were added"
         expected = f"{pluralize(JOINS_PER_REGION, 'node')} of each region in --join, or its only one"
-        yield Finding(subject, expected, f"{format_list(missing)} missing", cause=cause, advisory=entries.spans_regions)
+        observed = f"{format_list(missing)} missing"
+        yield Finding(subject, expected, observed, cause=cause, advisory=entries.spans_regions, advice=entries.advice)
 
 
 @dataclass
 class _JoinEntries:
-    """The pods that a join list leads to, its errors, and the entries that cannot be evaluated."""
+    """The pods that a join list leads to, its errors, and the entries that cannot be evaluated.
+
+    `services` are those that failing entries go through: the Service may be wrong, and not the list.
+    """
 
     members: set[PlannedMember] = field(default_factory=set)
     errors: list[str] = field(default_factory=list)
     unsupported: list[str] = field(default_factory=list)
+    services: set[str] = field(default_factory=set)
+
+    @property
+    def advice(self) -> NextCheck | None:
+        """What to check before the list is changed; None if only the list can be wrong."""
+        names = format_list(sorted(self.services))
+        return NextCheck(f"Check the selector and the ports of the Service {names} first.") if names else None
 
     @property
     def spans_regions(self) -> bool:
@@ -493,12 +506,20 @@ def _wrong_join_entries(subject: str, start: StartCommand, entries: _JoinEntries
         may_suffice = entries.spans_regions or bool(entries.unsupported or start.computed_arguments)
         observed = "; ".join(entries.errors)
         cause = "a name or port is wrong"
-        yield Finding(subject, "names of planned nodes only", observed, cause=cause, advisory=may_suffice)
+        expected = "names of planned nodes only"
+        yield Finding(subject, expected, observed, cause=cause, advisory=may_suffice, advice=entries.advice)
 
 
 def _resolve_join_entries(plan: Plan, workloads: Workloads, region: str, start: StartCommand) -> _JoinEntries:
     """Resolve each `--join` entry as a pod in `region` would, and check its port; return the pods and problems."""
     targets = join_targets(plan, workloads, region)
+    database = database_of(plan)
+    planned = tuple(
+        (other.name, name)
+        for other in plan.regions
+        for name in (database.service_in(other.name), database.public_service_in(other.name))
+    )
+    planned_targets = join_targets(plan, replace(workloads, services=planned), region)
     entries = _JoinEntries()
     for entry in start.join_addresses:
         host = entry.lower().partition(":")[0]
@@ -509,10 +530,15 @@ def _resolve_join_entries(plan: Plan, workloads: Workloads, region: str, start: 
             entries.errors.append(f"{entry} is the name of an SRV record, which needs {DNS_SRV}")
         elif not pods and _is_outside_cluster_dns(plan, host):
             entries.unsupported.append(entry)
+        elif not pods and host.removesuffix(".") in planned_targets:
+            entries.errors.append(f"{entry} names a Service that is missing or selects no database pod")
+            entries.services.add(host)
         elif not pods:
             entries.errors.append(f"{entry} is not a planned node{did_you_mean(host, targets)}")
         elif error := _join_port_error(plan, workloads, entry, record, pods):
             entries.errors.append(error)
+            if record:
+                entries.services.add(host)
         else:
             entries.members |= pods
     return entries

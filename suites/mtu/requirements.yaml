@@ -160,8 +160,8 @@ requirements:
         Without `probes.host_network`, only the configuration is evaluated, and native routing is not tested.
       met: All nodes and pools use `cni.encapsulation`, all pools have the same mode, and the settings agree.
       violated: >-
-        A node or pool uses another encapsulation, a pool's mode differs from the majority, two nodes differ in one of
-        those settings, or IP-in-IP is planned and `underlay.cloud` is `azure`, which drops it.
+        A node or pool uses another encapsulation, only some pools have the mode of `cni.cross_subnet`, two nodes differ
+        in one of those settings, or IP-in-IP is planned and `underlay.cloud` is `azure`, which drops it.
       inconclusive: A cluster's pools or some of the datapaths could not be read, or a cluster has neither.
     next_check: Compare `cni.encapsulation` in the environment file with the settings of each cluster.
     remedy: >-
@@ -184,7 +184,9 @@ requirements:
         Reads the route or interface MTU towards other regions in a probe pod on every node. Other pods are not
         inspected.
       met: All probe pods have the same MTU.
-      violated: The MTU on some node differs from the most common value.
+      violated: >-
+        The MTU on some node differs from the most common value. Values that fit `underlay.path_mtu` come first, unless
+        that is 1500 or 1460, which may be a guess.
       inconclusive: A probe failed, or the pod MTU of a node or region is unknown.
     next_check: Compare the CNI's MTU in each cluster.
     remedy: Configure the same MTU in the CNI of every cluster, then restart the pods on the reported nodes.

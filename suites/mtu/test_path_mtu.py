@@ -388,7 +388,10 @@ def test_pod_mtu_is_consistent(plan: Plan, inventory: Inventory, mtu: Mtu) -> Ve
     pod_paths = _cross_region_paths(plan, mtu, on_host=False)
     by_node = _pod_mtus_by_node(pod_paths)
     sizes = Counter(size for mtus in by_node.values() for size in mtus)
-    majority = max(sizes, key=lambda size: (sizes[size], -size), default=None)
+    # An MTU that the declared path cannot carry is no standard for other pods, however many have it.
+    fitting = [size for size in sizes if size + plan.overhead <= plan.underlay.path_mtu]
+    candidates = fitting if fitting and not plan.underlay.is_path_mtu_assumed else list(sizes)
+    majority = max(candidates, key=lambda size: (sizes[size], -size), default=None)
     return conclude(
         expected="pods have the same MTU in all clusters" + (f" ({majority})" if majority else ""),
         examined=len(by_node),

@@ -296,7 +296,8 @@ requirements:
       observation: Reads the IPPools of every cluster. Service CIDRs are included only with `cni.services_routed`.
       met: >-
         Each remote CIDR is covered by IPPools with `disabled: true`, `natOutgoing: false`, and the encapsulation of the
-        remote cluster's pod pool. `Always` and `CrossSubnet` are equivalent unless the regions share a node subnet.
+        environment file. One that deviates together with the remote cluster's own pool is left to NET-MTU-006.
+        `Always` and `CrossSubnet` are equivalent unless the regions share a node subnet.
         A pool without blocks counts as disabled if it has `nodeSelector: "!all()"` or `assignmentMode: Manual`.
         Another disabled pool, such as one that exempts a range from SNAT, produces a remark.
       violated: >-

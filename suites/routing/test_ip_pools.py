@@ -14,7 +14,7 @@ from meshproof.analysis.routing.calico_objects import (
     create_calico_object,
     patch_calico_object,
     remote_pool_spec,
-    tunnel_sources_fix,
+    tunnel_sources_advice,
 )
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.analysis.routing.pools import acts_as, describe_tunnel, own_pools, planned_tunnel, tunnel_of
@@ -38,6 +38,7 @@ from meshproof.model.facts.routing import CALICO_BPF_HOSTS
 from meshproof.model.facts.shared_rows import equivalent_nodes, node_tables
 from meshproof.model.formatting import (
     NodeKey,
+    format_alternatives,
     format_list,
     group_by_location,
     grouped,
@@ -198,8 +199,9 @@ def _other_cidr(
     )
     if not (agreeing := sorted({pool.region for pool in addressing.pools if pool.cidr == cidr})):
         return _suspect_file(finding, f"{kind}_cidr")
+    names = format_alternatives(pool.name for pool in suspects)
     advice = NextCheck(
-        f"Check whether the IPPool {' or '.join(pool.name for pool in suspects)} in {region} is meant for {cidr}, "
+        f"Check whether the IPPool {names} in {region} is meant for {cidr}, "
         f"which the environment file and the pools of {format_list(agreeing)} have. If so, replace it; else add one."
     )
     if len(alike) != 1:
@@ -482,10 +484,11 @@ def _cluster_setting_deviations(plan: Plan, inventory: Inventory, identity: Mesh
     findings = _source_deviations(subject, accepted, plan, inventory, identity.region)
     if not (missing := _missing_sources(accepted, plan, inventory, identity.region)):
         return findings
-    fix, correction = tunnel_sources_fix(identity, list(missing)), Correction(SetupStep.TUNNEL_FIREWALL)
-    observed = f"FelixConfiguration/default lists {format_list(accepted) or 'no other subnet'} as a tunnel source"
+    advice, correction = tunnel_sources_advice(identity, list(missing)), Correction(SetupStep.TUNNEL_FIREWALL)
+    source = identity.tunnel_sources_variable or "FelixConfiguration/default"
+    observed = f"{source} lists {format_list(accepted) or 'no other subnet'} as a tunnel source"
     corrected = [
-        replace(found, observed=observed, advice=fix, correction=correction) for found in findings[: len(missing)]
+        replace(found, observed=observed, advice=advice, correction=correction) for found in findings[: len(missing)]
     ]
     excess = findings[len(missing) :]
     dropped = [node.internal_ip for node in inventory.registered_nodes if not covers(accepted, node.internal_ip)]

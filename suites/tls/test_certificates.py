@@ -230,8 +230,15 @@ def _check_sans(
     if missing:
         observed = f"{format_list(missing, limit=8)} missing"
         finding = Finding(location, "a SAN for each name that peers and clients dial", observed)
-        if not any(is_in_start_command(name, workloads) for name in missing):
+        if not (in_use := [name for name in missing if is_in_start_command(name, workloads)]):
             return Findings(violations=[replace(finding, advice=_COMPARE_NAMES, correction=_REISSUE)])
+        planned = replace(certificate, names=planned_sans(plan, region))
+        if not any(matches_hostname(planned, name) for name in in_use):
+            advice = NextCheck(
+                f"Check whether `cockroach start` is meant to have {format_list(in_use)}, which does not follow from "
+                "the environment file. If so, the certificate needs that name."
+            )
+            return Findings(violations=[replace(finding, advice=advice)])
         command = create_node_command(plan, region, (*missing, *certificate.names))  # its names may be in use
         text = f"Reissue the node certificate of {region}: {command}."
         return Findings(violations=[replace(finding, advice=Fix(FixKind.NODE_CERTIFICATE, text), correction=_REISSUE)])

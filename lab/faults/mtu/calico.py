@@ -27,7 +27,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.ENCAPSULATION,
         requirement="NET-MTU-006",
         steps=(Patch(second.name, LOCAL_POOL, {"spec": {"vxlanMode": "Always"}}),),
-        follows=frozenset({"NET-ROUTE-013"}),
     )
 
 

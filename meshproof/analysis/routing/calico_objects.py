@@ -213,9 +213,14 @@ def _has_planned_services(region: RegionPlan, inventory: Inventory) -> bool:
     return bool(addresses) and all(address in region.service_cidr for address in addresses)
 
 
-def tunnel_sources_fix(identity: MeshIdentity, missing: Sequence[IPv4Network]) -> Fix:
+def tunnel_sources_advice(identity: MeshIdentity, missing: Sequence[IPv4Network]) -> Advice:
     """Return the fix that appends the `missing` subnets to Felix's `externalNodesList`, so it accepts their tunnels."""
     listed = format_list(missing, limit=len(missing))
+    if variable := identity.tunnel_sources_variable:
+        return NextCheck(
+            f"Find out why calico-node in {identity.region} has {variable} without {listed}. That variable overrides "
+            "`externalNodesList`."
+        )
     text = f"Add {listed} to `externalNodesList` in FelixConfiguration/default of {identity.region}."
     if not identity.felix_resource_version:
         text += " If that object is missing, restore it with all its settings."

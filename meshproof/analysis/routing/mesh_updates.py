@@ -1,6 +1,5 @@
 """Explain why a Cilium cluster receives no updates from another, without access to its agents."""
 
-from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -84,18 +83,17 @@ class MeshUpdates:
             return None
         if not self.working.isdisjoint({(local, remote), (remote, local)}):
             return None
-        shares = Counter(issuers.values())
-        source = max(sorted(issuers), key=lambda region: shares[issuers[region]])
-        region = local if issuers[local] != issuers[source] else remote
         cause = f"the certificates of {KVSTORE} in {local} and {remote} are from different CAs"
-        is_outvoted = len(issuers) == len(self.fleet.plan.regions) and 2 * shares[issuers[source]] > len(issuers)
-        has_connections = any(region in pair for pair in self.working)  # another CA could end them
-        if has_connections or not is_outvoted:
+        # The file names no CA, but asks for connected clusters. So a CA is right if all that are connected have it.
+        connected = sorted({region for pair in self.working for region in pair})
+        proven = {issuers.get(region) for region in connected}
+        region = remote if issuers[local] in proven else local
+        if len(proven) != 1 or None in proven:
             advice = NextCheck(
                 f"Compare the CAs that {local} and {remote} trust with those that issue their certificates."
             )
             return Explanation(cause, advice, SetupStep.MESH_CA)
-        return Explanation(cause, self._fixes.use_ca_of(source, region), SetupStep.MESH_CA)
+        return Explanation(cause, self._fixes.use_ca_of(connected[0], region), SetupStep.MESH_CA)
 
     def _failed_probes(self, local: str, remote: str) -> list[DatastoreProbe]:
         """Return the TCP probes from `local` to the kvstore of `remote` if all are known to have failed; else []."""
@@ -141,7 +139,19 @@ class MeshUpdates:
         if "NodePort" not in kinds and not any(name in names for names in aliases.values()):
             return None
         cause = f"Cluster Mesh in {local} is not connected to {remote}: Cilium's pods have no hostAliases for {name}"
+        if others := self._other_aliases(local, remote):
+            advice = NextCheck(
+                f"In {local}, the hostAliases for {format_list(others)} lead to nodes of {remote}. Compare that name "
+                f"with `regions[].cluster_name` in the environment file, which has {name}."
+            )
+            return Explanation(cause, advice, SetupStep.MESH_CONNECTIONS)
         return Explanation(cause, self._fixes.connect(local, remote), SetupStep.MESH_CONNECTIONS)
+
+    def _other_aliases(self, local: str, remote: str) -> list[str]:
+        """Return the names under which the hostAliases of `local` have the address of a node of `remote`."""
+        nodes = {node.internal_ip for node in self.inventory.registered_nodes if node.region == remote}
+        aliases = self.federation.alias_addresses
+        return [name for region, name, addresses in aliases if region == local and not nodes.isdisjoint(addresses)]
 
     @property
     def _fixes(self) -> MeshFixes:

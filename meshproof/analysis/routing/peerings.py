@@ -155,29 +155,38 @@ class Peerings:
             )
         addresses = {peering.peer_ip for peering in self._of(region)}
         unpeered = [node for node in self.speakers(remote) if node.internal_ip not in addresses]
-        stale = self._stale(region, remote)
-        if unpeered[len(stale) :] and (others := [p for p in self._misdirected(region, remote) if p not in stale]):
-            listed = format_list(f"{peering.name} ({peering.peer_ip or 'no peerIP'})" for peering in others)
+        if not unpeered:
+            return None
+        if stale := self._stale(region, remote):
+            return self._point_at(stale, sorted(unpeered, key=lambda node: not self._peers_with(node, region)))
+        listed = format_list((node.internal_ip for node in unpeered), limit=len(unpeered))
+        if others := self._misdirected(region, remote):
+            names = format_list(f"{peering.name} ({peering.peer_ip or 'no peerIP'})" for peering in others)
             return NextCheck(
-                f"Check whether the BGPPeer {listed} of {region.name} is meant for {remote.name}, which has AS "
-                f"{remote.as_number} and peers from {format_list(node.internal_ip for node in unpeered)}."
+                f"Check whether the BGPPeer {names} of {region.name} is meant for {remote.name}, which has AS "
+                f"{remote.as_number} and peers from {listed}."
             )
-        changes: list[str] = []
-        commands: list[Kubectl] = []
-        for peering, node in zip(stale, unpeered, strict=False):
-            changes.append(f"Set `peerIP: {node.internal_ip}` in the BGPPeer {peering.name} of {region.name}.")
-            commands += self.patch_command(peering, {"peerIP": str(node.internal_ip)})
         selector = speaker_selector(region, self.speakers(region))
-        if new := unpeered[len(stale) :]:
-            listed = format_list((node.internal_ip for node in new), limit=len(new))
-            changes.append(
-                f"Give {region.name} a BGPPeer for {listed}, with AS {remote.as_number} and keepOriginalNextHop."
-            )
-        for node in new:
+        commands: list[Kubectl] = []
+        for node in unpeered:
             spec = remote_peer_spec(selector, node.internal_ip, remote) | self._password(region, remote)
             commands += self._create(region, f"{remote.name}-{node.name}", spec)
-        kind = FixKind.BGP_PEER if new else FixKind.PEER_ADDRESS
-        return Fix(kind, " ".join(changes), tuple(commands)) if changes else None
+        text = f"Give {region.name} a BGPPeer for {listed}, with AS {remote.as_number} and keepOriginalNextHop."
+        return Fix(FixKind.BGP_PEER, text, tuple(commands))
+
+    def _point_at(self, stale: Sequence[BgpPeering], nodes: Sequence[Node]) -> Fix:
+        """Return the fix that gives each BGPPeer the address of another of the nodes, as long as there is one."""
+        changes: list[str] = []
+        commands: list[Kubectl] = []
+        for peering, node in zip(stale, nodes, strict=False):
+            changes.append(f"Set `peerIP: {node.internal_ip}` in the BGPPeer {peering.name} of {peering.region}.")
+            commands += self.patch_command(peering, {"peerIP": str(node.internal_ip)})
+        return Fix(FixKind.PEER_ADDRESS, " ".join(changes), tuple(commands))
+
+    def _peers_with(self, node: Node, region: RegionPlan) -> bool:
+        """Return whether a BGPPeer of the node's own cluster connects it to a speaker of another region."""
+        peers = self.speakers(region)
+        return any(peer_covers(peering, node, peer) for peering in self.configuration.peerings for peer in peers)
 
     def _will_have_planned_as(self, region: RegionPlan) -> bool:
         """Return whether a region has its planned ASN, or `as_number_advice` offers a fix that sets it."""

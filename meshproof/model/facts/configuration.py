@@ -27,6 +27,7 @@ class MeshIdentity:
         api_version: the API version in which the cluster serves Calico's objects.
         incomplete_fields: Calico's fields that a patch must not replace: a list that has IPv6 entries or is overridden,
             and `asNumber` if the cluster has BGPPeers that are not among the facts.
+        tunnel_sources_variable: calico-node's environment variable that overrides `externalNodesList`, if any.
         bgp_resource_version: the resourceVersion of the BGPConfiguration `default`; "" if unknown.
         felix_resource_version: the same for the FelixConfiguration.
     """
@@ -46,6 +47,7 @@ class MeshIdentity:
     has_default_as: bool = False
     api_version: str = CALICO_API
     incomplete_fields: tuple[str, ...] = ()
+    tunnel_sources_variable: str = ""
     bgp_resource_version: str = field(default="", compare=False)
     felix_resource_version: str = field(default="", compare=False)
 

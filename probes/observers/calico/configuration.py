@@ -114,6 +114,7 @@ def read_identity(region: str, bgp: KubeObject, felix: KubeObject, environment: 
         advertised_external_cidrs=_advertised(bgp, "serviceLoadBalancerIPs", "serviceExternalIPs"),
         program_cluster_routes=bgp.get("programClusterRoutes") or "",
         incomplete_fields=tuple(name for name in is_incomplete if is_incomplete[name]),
+        tunnel_sources_variable=TUNNEL_SOURCES_VARIABLE if override else "",
     )
 
 

@@ -7,7 +7,7 @@ from ipaddress import IPv4Address
 import pytest
 
 from meshproof.analysis.routing.mesh_fixes import MeshFixes
-from meshproof.model.advice import FixKind, MeshConnect
+from meshproof.model.advice import FixKind, MeshConnect, NextCheck
 from meshproof.model.facts import (
     Component,
     DatastoreCertificate,
@@ -203,20 +203,43 @@ def test_only_a_node_port_needs_the_address_of_a_node(kind, expected):
     assert step is expected
 
 
+def with_own_ca_in_northeurope(mesh):
+    keys = {"eastus": "01", "westus": "01", "northeurope": "02"}
+    served = (DatastoreCertificate(name, name, "", (), None, issuer_key=key) for name, key in keys.items())
+    mesh.federation = replace(mesh.federation, certificates=tuple(served))
+    return mesh
+
+
+@pytest.mark.parametrize(
+    "lacks",
+    [is_remote, lambda node, region: is_remote(node, region) and "westus" in (node.region, region)],
+    ids=["no cluster is connected", "clusters with different CAs are connected"],
+)
+def test_the_ca_of_a_majority_is_no_standard(lacks):
+    found = steps_of(with_own_ca_in_northeurope(cilium(lacks=lacks)))
+    assert {type(advice) for step, advice in found if step is SetupStep.MESH_CA} == {NextCheck}
+
+
+def test_addresses_under_a_mistyped_name_are_not_added_again():
+    mesh = cilium(lacks=eastus_lacks_westus)
+    name = "crdb-cilium-westuss"
+    addresses = (("eastus", name, (node_address(mesh, "westus"),)),)
+    mesh.federation = replace(mesh.federation, aliases=(("eastus", (name,)),), alias_addresses=addresses)
+    ((_, advice),) = steps_of(mesh)
+    assert isinstance(advice, NextCheck)
+    assert f"the hostAliases for {name} lead to nodes of westus" in advice.text
+
+
 @pytest.mark.parametrize(
     ("lacks", "is_named"),
     [
         (is_third, True),
-        (is_remote, True),
         (lambda node, region: (node.region, region) == ("northeurope", "eastus"), False),
     ],
-    ids=["one cluster", "all clusters", "the other direction works"],
+    ids=["one cluster", "the other direction works"],
 )
 def test_the_cluster_with_a_ca_of_its_own_is_named(lacks, is_named):
-    mesh = cilium(lacks=lacks)
-    keys = {"eastus": "01", "westus": "01", "northeurope": "02"}
-    served = (DatastoreCertificate(name, name, "", (), None, issuer_key=key) for name, key in keys.items())
-    mesh.federation = replace(mesh.federation, certificates=tuple(served))
+    mesh = with_own_ca_in_northeurope(cilium(lacks=lacks))
     fixes = [advice for step, advice in steps_of(mesh) if step is SetupStep.MESH_CA]
     assert [fix.text.partition(", with ")[0] for fix in fixes] == [
         "In northeurope, set the Helm values `tls.ca.cert` and `tls.ca.key` to the Secret cilium-ca of eastus"

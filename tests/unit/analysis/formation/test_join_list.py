@@ -169,3 +169,22 @@ def test_variables_of_the_join_list(plan, words, outcome):
 )
 def test_cluster_name_in_one_region(plan, flags, outcome):
     assert judge(plan, ["start", f"--join={join_list(plan)}", "--cluster-name=a", *flags]).outcome is outcome
+
+
+@pytest.mark.parametrize(
+    ("entry", "lost"),
+    [("cockroachdb.{}", "services"), ("_grpc._tcp.cockroachdb.{}", "service_ports")],
+    ids=["selector", "port"],
+)
+def test_a_join_list_is_not_rewritten_for_a_wrong_service(plan, entry, lost):
+    entries = ",".join(entry.format(plan.database.namespace(region.name)) for region in plan.regions)
+    words = ("cockroach", "start", "--experimental-dns-srv", f"--join={entries}")
+    ports = tuple((region.name, "cockroachdb", "grpc", plan.database.rpc_port) for region in plan.regions)
+    facts = change(workloads(plan), "stateful_sets", lambda sts: replace(sts, command=words), at("us-east-2"))
+    facts = replace(facts, services=tuple(port[:2] for port in ports), service_ports=ports)
+    assert test_join_lists_cover_all_regions(plan, facts).outcome is Outcome.MET
+
+    verdict = test_join_lists_cover_all_regions(plan, replace(facts, **{lost: getattr(facts, lost)[:1]}))
+
+    assert {type(finding.advice) for finding in verdict.violations} == {NextCheck}
+    assert all("of the Service cockroachdb." in finding.advice.text for finding in verdict.violations)

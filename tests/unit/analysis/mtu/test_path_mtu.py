@@ -360,7 +360,7 @@ def test_detects_different_pool_mode():
         lambda pool: pool.region == "us-east-2" and not pool.disabled,
     )
     assert consistency(world).outcome is Outcome.VIOLATED
-    assert "vxlan always" in consistency(world).findings[0].expected
+    assert "vxlan in mode Always" in consistency(world).findings[0].expected
 
 
 def test_unknown_encapsulation_is_inconclusive():
@@ -383,6 +383,13 @@ def test_detects_different_pod_mtu():
     verdict = test_pod_mtu_is_consistent(TWO_REGIONS, INVENTORY, facts)
     assert verdict.outcome is Outcome.VIOLATED
     assert (verdict.findings[0].subject, verdict.findings[0].observed) == ("pods on us-east-1-node-2", "an MTU of 1400")
+
+
+def test_a_pod_mtu_that_the_declared_path_cannot_carry_is_no_standard():
+    plan = replace(TWO_REGIONS, underlay=replace(PLAN.underlay, path_mtu=8500))
+    facts = mtu_facts(with_mtu(8951), lambda pmtu: between_pods(pmtu) and pmtu.source.node != "us-east-1-node-2")
+    (finding,) = test_pod_mtu_is_consistent(plan, INVENTORY, facts).violations
+    assert finding.observed == "an MTU of 8951"
 
 
 def test_unknown_mtu_is_inconclusive():

@@ -101,6 +101,16 @@ def test_a_list_is_replaced_only_if_all_of_it_is_known(field, bgp, felix, enviro
     assert printed(read_identity(WEST.name, bgp, felix, environment)) == []
 
 
+def test_a_variable_that_overrides_the_tunnel_sources_gets_no_fix_of_the_object():
+    identity = read_identity(WEST.name, {}, {}, {"FELIX_EXTERNALNODESCIDRLIST": str(EAST.node_cidrs[0])})
+    world = WORLD.edit("configuration", "identities", lambda _: identity, where(region=WEST.name))
+
+    (finding,) = verdicts(world)["NET-ROUTE-015"].violations
+
+    assert not isinstance(finding.advice, Fix)
+    assert finding.observed.startswith("FELIX_EXTERNALNODESCIDRLIST lists")
+
+
 @pytest.mark.parametrize(
     ("line", "is_withheld"),
     [("credentials coredns correct-horse", True), ("credentials REDACTED", True), ("endpoint 10.0.0.1", False)],
