@@ -98,6 +98,10 @@ class RunningLabAdmin:
         """Apply a JSON merge patch."""
         self._call(region, "PATCH", path, patch)
 
+    def preview(self, region: str, path: str, patch: dict[str, Any]) -> dict[str, Any] | None:
+        """Return the object as a JSON merge patch would leave it, or None if it would be invalid. Changes nothing."""
+        return self._call(region, "PATCH", f"{path}?dryRun=All", patch, tolerated=HTTPStatus.UNPROCESSABLE_ENTITY)
+
     def delete(self, region: str, path: str) -> None:
         """Delete an object without a grace period, and wait for its finalizers. Ignores 404."""
 

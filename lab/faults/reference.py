@@ -19,7 +19,7 @@ from meshproof.lab import state
 from meshproof.lab.access import LabAccess, environment
 from meshproof.lab.faults.admin import RunningLabAdmin
 from meshproof.lab.faults.model import FaultError
-from meshproof.lab.faults.steps.database_client import call_patroni, run_sql
+from meshproof.lab.faults.steps.database_client import call_patroni, pod_address, pod_location, run_sql
 from meshproof.lab.faults.steps.node import node_is_not_ready, node_path, python, start_process, stop_process
 from meshproof.lab.faults.steps.objects import PODS, pause_pod
 from meshproof.lab.topology import LabNode, LabRegion
@@ -75,13 +75,25 @@ def resolve(name, send):
     labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
     response = send(resolver, 53, struct.pack("!6H", 1, 256, 1, 0, 0, 0) + labels + struct.pack("!BHH", 0, 1, 1))
     assert response[3] & 15 == 0 and response[7]
-with ThreadPoolExecutor(48) as pool:
-    traffic = [pool.submit(transfer, address) for address in addresses]
-    traffic += [pool.submit(exchange, address, port, b"x") for address in addresses]
-    full_size = [pool.submit(send_full_size, address) for address in addresses]
+probes = {
+    "tcp": (transfer, addresses),
+    "udp": (lambda address: exchange(address, port, b"x"), addresses),
+    "full-size": (send_full_size, addresses),
     # Several times, because the Service has several backends.
-    queries = [[pool.submit(resolve, name, send) for name in names * 4] for send in (exchange, exchange_over_tcp)]
-print(json.dumps([not any(future.exception() for future in futures) for futures in (traffic, full_size, *queries)]))
+    "dns": (lambda name: resolve(name, exchange), names * 4),
+    "dns-over-tcp": (lambda name: resolve(name, exchange_over_tcp), names * 4),
+}
+with ThreadPoolExecutor(48) as pool:
+    sent = [(kind, to, pool.submit(probe, to)) for kind, (probe, targets) in probes.items() for to in targets]
+print(json.dumps([(kind, target, not future.exception()) for kind, target, future in sent]))
+"""
+_CONNECT = """
+import json, socket, sys
+from concurrent.futures import ThreadPoolExecutor
+targets, timeout = json.loads(sys.argv[1])
+with ThreadPoolExecutor(48) as pool:
+    sent = {name: pool.submit(socket.create_connection, tuple(target), timeout) for name, target in targets.items()}
+print(json.dumps([name for name, future in sent.items() if not future.exception()]))
 """
 
 
@@ -123,16 +135,16 @@ class Reference:
         self._admin = admin
         access = LabAccess(state.find_lab(admin.topology.name))
         self._entries = {
-            node: access.command(_pod_location(node), (), network_only=True) for node in admin.topology.nodes
+            node: access.command(_sample_pod(node), (), network_only=True) for node in admin.topology.nodes
         }
-        self._addresses = [admin.run(_pod_location(node), ["hostname", "-I"]).out.split()[0] for node in self._entries]
+        self._addresses = [admin.run(_sample_pod(node), ["hostname", "-I"]).out.split()[0] for node in self._entries]
 
     @contextmanager
     def listening(self) -> Iterator[None]:
         """Run a TCP and UDP echo server in one sample pod of each node for the duration of the block."""
         with ExitStack() as cleanup:
             for node in self._entries:
-                pid = start_process(self._admin, _pod_location(node), python(_ECHO, str(ECHO_PORT)))
+                pid = start_process(self._admin, _sample_pod(node), python(_ECHO, str(ECHO_PORT)))
                 cleanup.callback(stop_process, self._admin, pid)
             yield
 
@@ -142,12 +154,14 @@ class Reference:
         Each of its three stages can take about `TIMEOUT`.
         """
         regions = self._admin.topology.regions
-        results = [result for _, result in map_concurrently(self._send_from, self._entries)]
+        failed = {
+            kind for _, sent in map_concurrently(self._send_from, self._entries) for kind, _, ok in sent if not ok
+        }
         lists_nodes = partial(self._succeeds, method="GET", path="/api/v1/nodes")
         answering = [region for region, answers in map_concurrently(lists_nodes, regions) if answers]
         is_observable = len(answering) == len(regions)
         is_observable = is_observable and all(result for _, result in map_concurrently(self._can_probe, regions))
-        traffic, full_size, dns, dns_over_tcp = (all(column) for column in zip(*results, strict=True))
+        traffic, dns = failed.isdisjoint(("tcp", "udp")), "dns" not in failed
         return LabHealth(
             traffic=traffic,
             dns=dns,
@@ -155,12 +169,36 @@ class Reference:
             silent_clusters=tuple(region.name for region in regions if region not in answering),
             is_observable=is_observable,
             is_ready=is_observable and traffic and dns and self._is_ready(),
-            dns_over_tcp=dns_over_tcp,
-            full_size=full_size,
+            dns_over_tcp="dns-over-tcp" not in failed,
+            full_size="full-size" not in failed,
             are_nodes_ready=not any(self._is_not_ready(node) for region in answering for node in region.nodes),
         )
 
-    def _send_from(self, node: LabNode) -> list[bool]:
+    def connections(self) -> set[str]:
+        """Return the probes of `measure` that succeed, and those between database pods. Call within `listening`."""
+        works: dict[str, bool] = {}
+        for node, sent in map_concurrently(self._send_from, self._entries):
+            for kind, target, ok in sent:
+                name = f"{node.name} -> {target} ({kind})"
+                works[name] = ok and works.get(name, True)
+        return {name for name, ok in works.items() if ok} | set(self._database_connections())
+
+    def _database_connections(self) -> Iterator[str]:
+        database = database_of(self._admin.plan)
+        addresses = {region.name: pod_address(self._admin, region.name) for region in self._admin.plan.regions}
+        for source in filter(addresses.get, addresses):
+            targets = {
+                f"the database pod of {source} -> that of {region} (TCP {port})": (address, port)
+                for region, address in addresses.items()
+                for port in (database.sql_port, database.console_port)
+                if address and region != source
+            }
+            command = python(_CONNECT, json.dumps([targets, TIMEOUT.total_seconds()]))
+            with suppress(FaultError):  # the pod is not running
+                yield from json.loads(self._admin.run(pod_location(database, source), command).out)
+
+    def _send_from(self, node: LabNode) -> list[tuple[str, str, bool]]:
+        """Return the kind, the target and the success of each probe from a node's sample pod."""
         plan, database = self._admin.plan, database_of(self._admin.plan)
         names = [database.pod_fqdn(region.name, f"{database.service}-0") for region in plan.regions]
         resolver = str(plan.region(node.region).dns_address)
@@ -221,5 +259,5 @@ class Reference:
         return False
 
 
-def _pod_location(node: LabNode) -> str:
+def _sample_pod(node: LabNode) -> str:
     return f"{node.region}/demo-{node.number}-1"

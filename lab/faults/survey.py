@@ -7,14 +7,16 @@ import json
 import re
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import product
 
 from meshproof.analysis.scope import mesh_namespaces
 from meshproof.kube.availability import workload_of
 from meshproof.kube.labels import OWNED
 from meshproof.kube.objects import KubeObject
-from meshproof.lab.faults.model import Delete, LabAdmin, NftFilter, Step
+from meshproof.lab.faults.admin import RunningLabAdmin
+from meshproof.lab.faults.edits import EDITABLE, list_edits, merged
+from meshproof.lab.faults.model import Delete, LabAdmin, NftFilter, Patch, Step
 from meshproof.lab.faults.steps.admission import OBSTRUCTIONS
 from meshproof.lab.faults.steps.node import (
     DeviceDown,
@@ -39,9 +41,9 @@ _NAMESPACED = {
     "/apis/policy/v1": ("poddisruptionbudgets",),
     "/apis/networking.k8s.io/v1": ("networkpolicies",),
 }
-_CNI_GROUPS = ("/apis/crd.projectcalico.org/v1", "/apis/cilium.io/v2")
+_CNI_GROUPS = ("/apis/crd.projectcalico.org/v1", "/apis/operator.tigera.io/v1", "/apis/cilium.io/v2")
 _NOT_OF_THE_MESH = re.compile(r"kube-root-ca|bootstrap-token|kubeadm-|kubelet-|apiserver-(authentication|legacy)")
-_ALLOCATIONS = re.compile(r"ipam|blockaffinities|ciliumendpoints|ciliumidentities|ciliumnodes")
+_ALLOCATIONS = re.compile(r"ipam|blockaffinities|ciliumendpoints|ciliumidentities|ciliumnodes|status")
 """Resources that a CNI writes itself. A saved copy would be out of date when it is restored."""
 
 _PROCESSES = r"""for path in /proc/[0-9]*; do
@@ -56,9 +58,11 @@ class Failure:
     Attributes:
         name: kebab case, unique in its region.
         names: the names of the broken node or object. A report has to use one of them.
-        is_latent: an object or a daemon is missing, which can matter although no traffic fails yet.
+        is_latent: an object is missing or wrong, or a daemon is missing. That can matter while all traffic works.
         in_pod: the failure is in a pod's network namespace, to which the health measurement (`Reference`) sends
             no traffic.
+        path: the API path of the object that is deleted or edited.
+        edit: the field that is edited, with both values.
     """
 
     name: str
@@ -67,6 +71,8 @@ class Failure:
     names: tuple[str, ...]
     is_latent: bool = False
     in_pod: bool = False
+    path: str = ""
+    edit: str = ""
 
 
 def list_failures(admin: LabAdmin, region: LabRegion) -> list[Failure]:
@@ -147,26 +153,50 @@ def _of_network(admin: LabAdmin, node: LabNode) -> Iterator[Failure]:
         yield Failure(f"{name.replace('_', '-')}-{node.alias}", node.region, (step,), (node.name,))
 
 
-def _deletions(admin: LabAdmin, region: LabRegion) -> Iterator[Failure]:
+def mesh_objects(admin: LabAdmin, region: str) -> dict[str, KubeObject]:
+    """Return the objects that configure a region's CNI, DNS and database, by their API paths. Raises FaultError."""
     collections = [
         (group, resource, f"{group}/namespaces/{namespace}/{resource}")
-        for namespace in sorted(mesh_namespaces(admin.plan, region.name))
+        for namespace in sorted(mesh_namespaces(admin.plan, region))
         for group, resources in _NAMESPACED.items()
         for resource in resources
     ]
     for group in _CNI_GROUPS:
-        served = (admin.get(region.name, group) or {}).get("resources", ())
+        served = (admin.get(region, group) or {}).get("resources", ())
         resources = (resource["name"] for resource in served if "/" not in resource["name"])
         collections += ((group, name, f"{group}/{name}") for name in resources if not _ALLOCATIONS.search(name))
+    objects = {}
     for group, resource, collection in collections:
-        for item in _items(admin, region.name, collection):
+        for item in _items(admin, region, collection):
             name, namespace = item["metadata"]["name"], item["metadata"].get("namespace")
-            if _NOT_OF_THE_MESH.search(name) or item["metadata"].get("ownerReferences"):
-                continue
-            scope = f"{group}/namespaces/{namespace}" if namespace else group
-            step = Delete(region.name, f"{scope}/{resource}/{name}")
-            label = re.sub(r"[^a-z0-9]+", "-", f"delete-{resource}-{name}")
-            yield Failure(label, region.name, (step,), (name, item.get("kind") or name), is_latent=True)
+            if not (_NOT_OF_THE_MESH.search(name) or item["metadata"].get("ownerReferences")):
+                scope = f"{group}/namespaces/{namespace}" if namespace else group
+                objects[f"{scope}/{resource}/{name}"] = item
+    return objects
+
+
+def _deletions(admin: LabAdmin, region: LabRegion) -> Iterator[Failure]:
+    for path, item in mesh_objects(admin, region.name).items():
+        yield _of_object("delete", Delete(region.name, path), item)
+
+
+def list_wrong_edits(admin: RunningLabAdmin, region: str) -> list[Failure]:
+    """Return the edits of one field of `mesh_objects` that the API server would store. Raises FaultError."""
+    failures = []
+    for path, item in mesh_objects(admin, region).items():
+        for edit in list_edits(item) if "/secrets/" not in path else ():
+            stored, wanted = admin.preview(region, path, edit.patch), merged(item, edit.patch)
+            if stored and all(stored.get(part) == wanted.get(part) for part in EDITABLE):  # no default has undone it
+                field = (*edit.path, "removed") if edit.new is None else edit.path
+                failure = _of_object("edit", Patch(region, path, edit.patch), item, *field)
+                failures.append(replace(failure, edit=str(edit)))
+    return failures
+
+
+def _of_object(verb: str, step: Delete | Patch, item: KubeObject, *field: str | int) -> Failure:
+    *_, resource, name = step.path.split("/")
+    label = re.sub(r"[^a-z0-9]+", "-", " ".join(map(str, (verb, resource, name, *field))).lower())
+    return Failure(label, step.region, (step,), (name, item.get("kind") or name), is_latent=True, path=step.path)
 
 
 def _obstructions(region: LabRegion) -> Iterator[Failure]:

@@ -1,5 +1,6 @@
 """Draw failures from what runs in a lab, run the suites as a user does during each, and judge the run by properties.
 
+Then apply each script that the run printed, and measure what it does.
 Each trial's screen, report and recording go to `reports/draw/PROFILE/REGION.FAILURE/`, and its result is appended to
 `reports/draw/trials.jsonl`. See docs/internals/fault-injection.md.
 
@@ -12,23 +13,25 @@ import json
 import sys
 import tempfile
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime, timedelta
+from functools import cache
 from pathlib import Path
 from random import Random
+from textwrap import shorten
 
 from meshproof.lab.faults import CATALOGUES
-from meshproof.lab.faults.admin import wait_for
+from meshproof.lab.faults.admin import RunningLabAdmin, wait_for
 from meshproof.lab.faults.model import CommandOutput, Fault, FaultError, PlantedFault
 from meshproof.lab.faults.reference import Reference
 from meshproof.lab.faults.steps.node import node_is_not_ready
-from meshproof.lab.faults.survey import Failure, list_failures
+from meshproof.lab.faults.survey import Failure, list_failures, list_wrong_edits
 from meshproof.lab.runtime import speed
 from meshproof.lab.tools.cause_review import run_confirm
-from meshproof.lab.tools.properties import Trial, broken_properties, named_failures, store_trial
+from meshproof.lab.tools.properties import ScriptTrial, Trial, broken_properties, named_failures, store_trial
 from meshproof.lab.tools.prove import (
     HEAL_TIMEOUT,
     RECORDING,
@@ -39,6 +42,7 @@ from meshproof.lab.tools.prove import (
     interrupt_on_signals,
     temporary_lab,
 )
+from meshproof.lab.tools.scripts import try_scripts
 from meshproof.model.layer import Layer
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.lab_options import AWS_CALICO
@@ -46,6 +50,9 @@ from meshproof.reporting.model import Compliance
 
 SETTLE_TIME = timedelta(seconds=2)
 """The pause after planting, for an API server to load an admission rule and for a controller to react."""
+
+ROLLOUT_TIME = timedelta(seconds=20)
+"""How long an edited workload gets to replace its pods before the run. It may never succeed."""
 
 MAX_SLOWDOWN = 2
 """The target for a run's duration, as a multiple of that without a failure. It does not decide the exit code."""
@@ -61,39 +68,47 @@ class Result:
 
     Attributes:
         name: REGION.FAILURE, or two of them joined by "+".
+        edits: the field and both values of each wrong edit.
         slowdown: the duration of the run, divided by that of a run without a failure.
         named: the failures that the report names.
         broken: how the report misjudges the failures (from `broken_properties`), or the error of the trial.
         confirms: the result of `judge_confirm` for each command that the report printed.
+        fixes: the kind of each fix that the report gave.
     """
 
     profile: str
     name: str
+    edits: list[str] = field(default_factory=list)
     exit: int | None = None
     seconds: float = 0
     slowdown: float = 0
     named: list[str] = field(default_factory=list)
     broken: list[str] = field(default_factory=list)
     confirms: dict[str, str] = field(default_factory=dict)
+    fixes: list[str] = field(default_factory=list)
+    scripts: Sequence[ScriptTrial] = ()
 
     def __str__(self) -> str:
         outcome = "; ".join(self.broken) or "all properties hold"
-        return f"{self.name}: exit {self.exit} in {self.seconds:.0f} s ({self.slowdown:.1f} x): {outcome}"
+        name = " ".join((self.name, *(f"({shorten(edit, 120)})" for edit in self.edits)))
+        return f"{name}: exit {self.exit} in {self.seconds:.0f} s ({self.slowdown:.1f} x): {outcome}"
 
 
-def draw(names: Sequence[str], exits: Mapping[str, int | None], options: argparse.Namespace) -> list[str]:
+def draw(failures: Mapping[str, Failure], exits: Mapping[str, int | None], options: argparse.Namespace) -> list[str]:
     """Draw failures at random, and return the name of each trial: REGION.FAILURE, or two of them joined by "+".
 
     Args:
-        names: every failure that the lab supports, as REGION.FAILURE.
+        failures: every failure that the lab supports, by REGION.FAILURE.
         exits: the exit code of each failure that has been tried alone, by its name without the region.
         options: with `pairs`, a trial has two failures in different regions. Each has failed the gate alone.
+            With `edits`, the failures are wrong edits, and otherwise none is.
     """
+    names = [name for name, failure in failures.items() if bool(failure.edit) == options.edits]
     regions = options.region or [names[0].partition(".")[0]]
     shuffled = [name.split(".") for name in Random(options.seed).sample(names, len(names))]
     if not options.pairs:
         new = [f"{region}.{failure}" for region, failure in shuffled if region in regions and failure not in exits]
-        return new[: options.sample]
+        return _objects_in_turn(new, failures)[: options.sample]
     harmful = [(region, failure) for region, failure in shuffled if exits.get(failure)]
     pairs = [
         f"{region}.{failure}+{other_region}.{other}"
@@ -103,10 +118,31 @@ def draw(names: Sequence[str], exits: Mapping[str, int | None], options: argpars
     return pairs[: options.sample]
 
 
-def _survey(lab: TrialLab, regions: set[str]) -> dict[str, Failure]:
+def _objects_in_turn(names: Sequence[str], failures: Mapping[str, Failure]) -> list[str]:
+    """Order failures so that each object has one before any has a second: a pod template has most of the fields."""
+    drawn: Counter[str] = Counter()
+
+    def turn(name: str) -> int:
+        subject = failures[name].path or name
+        drawn[subject] += 1
+        return drawn[subject]
+
+    return sorted(names, key=turn)
+
+
+@cache
+def _wrong_edits(admin: RunningLabAdmin, region: str) -> list[Failure]:
+    # Each costs a request, and a healed object has its fields again.
+    return list_wrong_edits(admin, region)
+
+
+def _survey(lab: TrialLab, regions: set[str], *, with_edits: bool) -> dict[str, Failure]:
     """List the regions' possible failures by "REGION.NAME". Replaced pods get new names, so each trial lists anew."""
     surveyed = (region for region in lab.admin.topology.regions if region.name in regions)
-    failures = (failure for region in surveyed for failure in list_failures(lab.admin, region))
+    failures = []
+    for region in surveyed:
+        failures += list_failures(lab.admin, region)
+        failures += _wrong_edits(lab.admin, region.name) if with_edits else ()
     return {f"{failure.region}.{failure.name}": failure for failure in failures}
 
 
@@ -132,11 +168,12 @@ def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Iterator[Res
     Yield nothing if a failure is no longer possible, because its pod has moved since the failure was drawn.
     """
     result = Result(lab.profile, name)
-    available = _survey(lab, {part.partition(".")[0] for part in name.split("+")})
+    available = _survey(lab, {part.partition(".")[0] for part in name.split("+")}, with_edits=".edit-" in name)
     if not available.keys() >= set(name.split("+")):
         print(f"{name} no longer exists", flush=True)
         return
     failures = [available[part] for part in name.split("+")]
+    result.edits = [failure.edit for failure in failures if failure.edit]
     steps = tuple(step for failure in failures for step in failure.steps)
     planted = PlantedFault(Fault(name, name, Layer.AVAILABILITY, "", steps), lab.admin)
     reference = Reference(lab.admin)
@@ -145,12 +182,18 @@ def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Iterator[Res
         with reference.listening():
             planted.apply()
             time.sleep(SETTLE_TIME.total_seconds())
+            if any(failure.edit and failure.path.startswith("/apis/apps/") for failure in failures):
+                with suppress(FaultError):
+                    lab.admin.wait_healthy(ROLLOUT_TIME)
             before, start = reference.measure(), time.monotonic()
             run = lab.run_suites(*WORKERS)
             result.seconds = round(time.monotonic() - start, 1)
             after = reference.measure()
-        outputs = {cause["confirm"]: run_confirm(cause["confirm"]) for cause in run.blocking_causes if cause["confirm"]}
-        trial = Trial(failures, before, after, Compliance.model_validate(run.report), len(lab.admin.plan.regions))
+            outputs = {command: run_confirm(command) for cause in run.blocking_causes if (command := cause["confirm"])}
+            result.fixes = [cause["fix"] for cause in run.causes if cause["fix"]]
+            result.scripts = try_scripts(lab.admin, reference, run.causes)
+        report = Compliance.model_validate(run.report)
+        trial = Trial(failures, before, after, report, len(lab.admin.plan.regions), result.scripts)
         result.exit, result.slowdown = trial.report.run.exit, round(result.seconds / healthy_seconds, 2)
         result.named, result.broken = named_failures(trial), broken_properties(trial)
         store_trial(trial, lab.save_evidence(run, name, run.blocking) / RECORDING)
@@ -179,15 +222,17 @@ def _run_trials(options: argparse.Namespace, scratch: Path, log: Path) -> Iterat
         with nullcontext(options.lab) if options.lab else temporary_lab(kind, slowdown=speed.host_slowdown()) as name:
             lab = TrialLab(name, scratch, log.parent)
             if queue is None:
-                names = list(_survey(lab, {region.name for region in lab.admin.topology.regions}))
+                regions = {region.name for region in lab.admin.topology.regions}
+                with_edits = options.edits or options.list or ".edit-" in " ".join(options.failure or ())
+                failures = _survey(lab, regions, with_edits=with_edits)
                 if options.list:
-                    print(*names, sep="\n")
+                    print(*(f"{name} {failure.edit}".rstrip() for name, failure in failures.items()), sep="\n")
                     return
-                if unknown := {part for name in options.failure or () for part in name.split("+")} - set(names):
+                if unknown := {part for name in options.failure or () for part in name.split("+")} - set(failures):
                     raise ValueError(f"unknown failure {', '.join(sorted(unknown))}; see --list")
                 alone = (entry for entry in earlier if entry["profile"] == lab.profile and "+" not in entry["name"])
                 exits = {entry["name"].partition(".")[2]: entry["exit"] for entry in alone}
-                queue = deque(options.failure or draw(names, exits, options))
+                queue = deque(options.failure or draw(failures, exits, options))
             with lab.as_user():
                 start = time.monotonic()
                 if blocking := lab.run_suites(*WORKERS).blocking:
@@ -208,6 +253,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--region", action="append", help="where to plant the failures; default: the first")
     parser.add_argument("--sample", type=int, default=20, metavar="N", help="draw N that --reports has no trial of")
     parser.add_argument("--seed", default="1", help="of the draw")
+    parser.add_argument("--edits", action="store_true", help="draw wrong edits of one field, and no other failure")
     parser.add_argument("--pairs", action="store_true", help="combine failures that have failed the gate alone")
     parser.add_argument("--failure", action="append", metavar="REGION.NAME", help="draw none; or A+B; repeatable")
     parser.add_argument("--reports", type=Path, default=REPORTS, metavar="DIR", help="default: reports/")

@@ -9,6 +9,7 @@ from textwrap import shorten
 
 from meshproof.lab.faults.reference import LabHealth
 from meshproof.lab.faults.survey import Failure
+from meshproof.model.formatting import format_list
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.model import Answer, Compliance, RootCauseEntry
 from meshproof.storage.files import write_json
@@ -19,15 +20,33 @@ UNDECIDED = 11
 """The exit code of a run that lacks facts, and has found no violation."""
 
 _LIVE_MEMBERS = re.compile(r"(\d+) of \d+ members (?:are|is) live")
-_OPENS_PORTS = re.compile(r"delete-(\w*networkpolicies|daemonsets-(calico|cilium))")
-"""The deletions after which the lab enforces no policy for a new pod."""
+_OPENS_PORTS = re.compile(r"delete-(\w*networkpolicies|daemonsets-(calico|cilium))|edit-")
+"""The failures after which the lab may not enforce the planned policy for a new pod."""
+
+
+@dataclass(frozen=True)
+class ScriptTrial:
+    """What the script of a fix did in the lab.
+
+    Attributes:
+        error: why it failed; "" if it did not.
+        changed: the region and the API path of each object that it created or changed.
+        worked: the number of connections that worked before it, and after it.
+        lost: the connections that worked before it, and not after it.
+    """
+
+    fix: str
+    error: str
+    changed: Sequence[tuple[str, str]]
+    worked: tuple[int, int]
+    lost: Sequence[str]
 
 
 @dataclass(frozen=True)
 class Trial:
     """A run during planted failures, with its report and the lab's health as measured before and after it.
 
-    The report is judged only by what both measurements agree on.
+    The report is judged only by what both measurements agree on. `scripts` are its scripts, as they ran afterwards.
     """
 
     failures: Sequence[Failure]
@@ -35,6 +54,7 @@ class Trial:
     after: LabHealth
     report: Compliance
     members: int
+    scripts: Sequence[ScriptTrial] = ()
 
     @property
     def causes(self) -> list[RootCauseEntry]:
@@ -79,7 +99,7 @@ def read_trial(recording: Path, report: Compliance) -> Trial:
 
 def broken_properties(trial: Trial) -> list[str]:
     """Return "PROPERTY: what was seen" for each way in which the trial's report misjudges the planted failures."""
-    return [*_gate(trial), *_causes(trial), *_advice(trial), *_answers(trial)]
+    return [*_gate(trial), *_causes(trial), *_advice(trial), *_harm(trial), *_answers(trial)]
 
 
 def named_failures(trial: Trial) -> list[str]:
@@ -124,10 +144,24 @@ def _causes(trial: Trial) -> Iterator[str]:
 
 
 def _advice(trial: Trial) -> Iterator[str]:
-    for cause in trial.causes:
+    # An edited object still has its name, so its kind does not identify it.
+    places = [(failure.region, failure.names[: 1 if failure.edit else None]) for failure in trial.failures]
+    for cause in trial.report.causes.values():
         for change in cause.changes:
-            if not any(name in change for failure in trial.failures for name in failure.names):
+            if not any(region in change and name in change for region, names in places for name in names):
                 yield f"advice: {change}"
+    broken = {(failure.region, failure.path) for failure in trial.failures}
+    for script in trial.scripts:
+        for region, path in sorted(set(script.changed) - broken):
+            yield f"advice: the script of {script.fix} changed {path} in {region}"
+
+
+def _harm(trial: Trial) -> Iterator[str]:
+    for script in trial.scripts:
+        if script.error:
+            yield f"script: {script.error}"
+        if script.lost:
+            yield f"harm: the script of {script.fix} broke {format_list(script.lost)}"
 
 
 def _answers(trial: Trial) -> Iterator[str]:

@@ -56,11 +56,15 @@ def _run(script: str) -> None:
         raise FaultError(f"`{script}` exited with {result.code}: {result.err.strip()}")
 
 
+def has_lab_script(cause: Mapping[str, Any]) -> bool:
+    """Return whether a cause in compliance.json has a script that can run here: the lab has no Helm release."""
+    return bool(cause["apply"]) and not (cause["step"] and SetupStep(cause["step"]).shares_identities)
+
+
 def printed_steps(cause: Mapping[str, Any], lab: LabTopology) -> list[Step]:
     """Return lab steps that apply the advice of a cause in compliance.json: its script and its firewall rules."""
     steps: list[Step] = []
-    needs_helm = cause["step"] and SetupStep(cause["step"]).shares_identities  # Cilium's stand-in has no release
-    if cause["apply"] and not needs_helm:
+    if has_lab_script(cause):
         steps.append(RunPrinted(cause["apply"]))
     if cause["step"] not in (SetupStep.PEERINGS, SetupStep.POD_ROUTES):  # their rules are only the second guess
         for traffic, directions in _RULES.findall(cause["remedy"]):

@@ -8,25 +8,35 @@ import pytest
 from meshproof.lab.faults.reference import LabHealth
 from meshproof.lab.faults.survey import Failure
 from meshproof.lab.tools.draw import draw
-from meshproof.lab.tools.properties import Trial, broken_properties
+from meshproof.lab.tools.properties import ScriptTrial, Trial, broken_properties
 from meshproof.reporting.model import Answer, Compliance
 from tests.cases.incidents.test_incidents import RECORDINGS
 from tests.cases.replays import replay_in_process
 
-NAMES = [f"{region}.{name}" for region in "ab" for name in "wxyz"]
+NAMES = {f"{region}.{name}": Failure(name, region, (), ()) for region in "ab" for name in "wxyz"}
 HEALTHY = LabHealth(traffic=True, dns=True, members=3, silent_clusters=(), is_observable=True, is_ready=True)
 UNREADY = replace(HEALTHY, is_ready=False)
 KUBELET = Failure("freeze-kubelet-node-2", "us-east-1", (), ("us-east-1-node-2",))
+POOL = Failure("edit-pool", "us-east-1", (), ("us-east-1-node-2", "IPPool"), path="/ippools/own", edit="a: 1 -> 0")
+SCRIPT = ScriptTrial("remote-pool-settings", "", [("us-east-1", "/ippools/own")], (6, 6), [])
 
 
 def options(**values):
-    return Namespace(**{"region": None, "seed": "1", "sample": 9, "pairs": False} | values)
+    return Namespace(**{"region": None, "seed": "1", "sample": 9, "pairs": False, "edits": False} | values)
 
 
 def test_a_draw_leaves_out_what_was_tried_in_any_region():
     assert sorted(draw(NAMES, {"w": 0}, options())) == ["a.x", "a.y", "a.z"]
     assert sorted(draw(NAMES, {"w": 1}, options(region=["b"]))) == ["b.x", "b.y", "b.z"]
     assert draw(NAMES, {}, options(sample=2)) == draw(NAMES, {}, options())[:2]
+
+
+def test_edits_are_drawn_apart_and_from_each_object_in_turn():
+    paths = ["/workload"] * 20 + ["/pool", "/peer"]
+    edits = {f"a.edit-{number}": replace(POOL, path=path) for number, path in enumerate(paths)}
+    drawn = draw(NAMES | edits, {}, options(edits=True, sample=3))
+    assert sorted(edits[name].path for name in drawn) == ["/peer", "/pool", "/workload"]
+    assert sorted(draw(NAMES | edits, {}, options())) == ["a.w", "a.x", "a.y", "a.z"]
 
 
 def test_a_pair_has_harmful_failures_of_different_regions():
@@ -64,6 +74,10 @@ def with_fix(trial, change):
     return with_report(trial, root_cause=trial.report.root_cause.model_copy(update={"changes": (change,)}))
 
 
+def with_script(trial, **fields):
+    return replace(trial, failures=[POOL], scripts=[replace(SCRIPT, **fields)])
+
+
 CASES = {
     "as recorded": (lambda trial: trial, ""),
     "harmless but red": (lambda trial: with_health(with_report(trial, answers=()), HEALTHY), "gate"),
@@ -96,6 +110,11 @@ CASES = {
     "two causes": (lambda trial: with_report(trial, other_causes=(trial.report.root_cause,)), "one cause"),
     "a fix of the broken node": (lambda trial: with_fix(trial, "Label us-east-1-node-2."), ""),
     "a fix of something else": (lambda trial: with_fix(trial, "Create the BGPPeer."), "advice"),
+    "a fix of an edited object's kind": (lambda trial: with_fix(with_script(trial), "IPPool of us-east-1"), "advice"),
+    "a script for the edited object": (with_script, ""),
+    "a script for its twin": (lambda trial: with_script(trial, changed=[("us-east-2", "/ippools/own")]), "advice"),
+    "a script that fails": (lambda trial: with_script(trial, error="exited with 1"), "script"),
+    "a script that breaks a connection": (lambda trial: with_script(trial, lost=["a -> b"]), "harm"),
     "ports": (lambda trial: with_answer(trial, "ports", Answer.NO), "answers"),
     "pods": (lambda trial: with_answer(trial, "pods", Answer.NO), "answers"),
     "members": (lambda trial: with_answer(trial, "survival", Answer.NO, "1 of 3 members are live"), "answers"),
