@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from meshproof.cli.commands.access import HEADER
 from meshproof.cli.main import main
 from meshproof.private_files import exclude_from_git, make_private_folder
 from meshproof.provision.infrastructure.state import StateDirectory
@@ -63,6 +64,18 @@ def test_file_is_excluded_once(repository, name):
 
 def test_tracked_file_cannot_be_excluded(repository):
     assert not exclude_from_git(Path(*taken()))
+
+
+def test_kubeconfig_command_keeps_its_tokens_from_git(repository, capsys):
+    Path("prod.yaml").write_bytes((ROOT / "examples/environments/minimal.yaml").read_bytes())
+    Path("clusters").write_text("{clusters: [], users: [], contexts: []}")  # so that no cluster is contacted
+    Path("tracked").write_bytes(HEADER)
+    before = taken()
+    assert main(["kubeconfig", "prod.yaml", "--kubeconfig=clusters", "--output=tracked"]) == 4
+    assert "Git tracks tracked" in capsys.readouterr().err
+    main(["kubeconfig", "prod.yaml", "--kubeconfig=clusters"])
+    Path("verifier.kubeconfig").touch()
+    assert taken() == before
 
 
 def test_nothing_is_excluded_without_git(tmp_path, monkeypatch):

@@ -28,6 +28,7 @@ from meshproof.model.formatting import format_list
 from meshproof.model.section import adapter
 from meshproof.model.tier import Tier
 from meshproof.model.values import Duration
+from meshproof.private_files import exclude_from_git
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.preflight import agents_namespace, database_names, roles
@@ -440,6 +441,7 @@ def kubeconfig(
     """Write a kubeconfig for the ServiceAccount of `meshproof rbac`, with a context for each region of FILE.
 
     Its tokens expire, and only you can read it. An existing file is replaced only if this command wrote it.
+    In a Git repository, it is added to .git/info/exclude.
     """
     environment = load_environment(file, kubeconfigs=False)
     fleet = planned_fleet(environment)
@@ -448,6 +450,9 @@ def kubeconfig(
     if output.exists() and not (output.is_file() and output.read_bytes().startswith(header)):
         what = f"{output} was not written by this command for the {account.name}"
         raise ProvisionError(what, remedy="name another file with --output")
+    if not exclude_from_git(output):
+        remedy = "untrack it with `git rm --cached`, or name another file with --output"
+        raise ProvisionError(f"Git tracks {output}, so the next commit could publish its tokens", remedy=remedy)
     clusters, users, contexts, expiries = [], [], [], []
     _require_distinct_contexts(handles := cluster_handles(environment, kubeconfig_path))
     for handle in handles:
