@@ -52,6 +52,8 @@ class PolicyEndpoint:
         database_controller: for a database pod, the kind of its controller.
         other_networks: the networks that Multus attaches besides, or instead of, the cluster's pod network.
         non_member: it has the labels of the database's role, but is no database node.
+        nameservers: those of `dnsConfig`, if they replace the cluster's in its resolv.conf.
+        cache_addresses: for a pod of NodeLocal DNSCache, the addresses at which it answers.
     """
 
     region: str
@@ -68,6 +70,8 @@ class PolicyEndpoint:
     database_controller: str = ""
     other_networks: tuple[str, ...] = ()
     non_member: bool = False
+    nameservers: tuple[IPv4Address, ...] = ()
+    cache_addresses: tuple[IPv4Address, ...] = ()
 
     def has_role(self, role: PolicyRole) -> bool:
         """Return whether the pod belongs to a role of the policy intent."""
