@@ -166,7 +166,7 @@ requirements:
     needs: [policy]
     method:
       observation: >-
-        Sends DNS queries from every database pod to its cluster's DNS Service over UDP and TCP. Without
+        Sends DNS queries from every database pod to its cluster's resolver over UDP and TCP. Without
         `probes.workload_access`, test pods send the probes. Evaluates the policies for the real pods.
       met: Both protocols reach the server in every region, and no query is blocked.
       violated: >-
@@ -175,10 +175,10 @@ requirements:
       inconclusive: >-
         A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
         be read, or policy treats the test pods differently from the database pods.
-    next_check: Check that the DNS Service has endpoints, and that egress policy allows UDP and TCP 53 to its pods.
+    next_check: Check that the DNS Service has endpoints, and that egress policy allows its target port to its pods.
     remedy: >-
-      Allow egress on UDP and TCP 53 to the kube-dns pods in kube-system, since policy is evaluated after DNAT. With
-      NodeLocal DNSCache, also allow the Service's cluster IP and 169.254.20.10.
+      Allow egress over UDP and TCP to the pods of the DNS Service on its `targetPort`, since policy is evaluated after
+      DNAT. With a resolver on the node, such as NodeLocal DNSCache, allow port 53 at the nameserver of resolv.conf.
     layer: policy
     end_to_end: true
     symptom_of: [declared-flows-denied]
