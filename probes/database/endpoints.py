@@ -51,18 +51,24 @@ def find_silent(
 
 
 def probe_sql_ports(fleet: Fleet, dialer: Dialer, members: Iterable[PlannedMember]) -> tuple[SqlPort, ...]:
-    """Try each pod's SQL port from its own region, and again if that fails. Health endpoints do not use that port.
+    """Try each pod's SQL port from its own region. Health endpoints do not use that port.
 
-    A region is left out if its clients may not connect, or if `database.access.addresses` leads to any of its pods.
+    A failure may be the client's, so it is repeated from every region that may connect. A region's pods are left out
+    if its own clients may not connect, or if `database.access.addresses` leads to any one of them.
     """
     port = database_of(fleet.plan).sql_port
     direct = {region for region, _, _ in fleet.database.addresses} if fleet.database else set()
 
     def probe(member: PlannedMember) -> SqlPort:
         endpoint = member.region, member.name, port
-        if any(_answers_sql(dialer, endpoint, timeout) for timeout in (TIMEOUT, SECOND_TIMEOUT)):
-            return SqlPort(member.region, member.pod, answers=True)
-        return SqlPort(member.region, member.pod, answers=False, detail=dialer.last_error(*endpoint))
+        sources = (region.name for region in fleet.plan.regions if may_log_in(fleet, region.name, member.region))
+        answers = _answers_sql(dialer, endpoint, TIMEOUT)
+        if not answers:
+            again = map_concurrently(
+                lambda source: _answers_sql(dialer, (source, member.name, port), SECOND_TIMEOUT), list(sources)
+            )
+            answers = any(answered for _, answered in again)
+        return SqlPort(member.region, member.pod, answers, "" if answers else dialer.last_error(*endpoint))
 
     pods = [pod for pod in members if pod.region not in direct and may_log_in(fleet, pod.region, pod.region)]
     return tuple(result for _, result in map_concurrently(probe, pods))

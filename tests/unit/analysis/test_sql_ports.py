@@ -1,12 +1,17 @@
 """A member whose SQL port does not answer, as the screen and the assessment show it."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from meshproof.model.database_condition import DatabaseReading
 from meshproof.model.facts.database import SqlPort
-from tests.unit.probes.database.cockroachdb.scenario import Scenario, connected
+from meshproof.model.fleet import Fleet
+from meshproof.probes.database import endpoints
+from meshproof.probes.database.members import MemberCache
+from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS
+from tests.unit.probes.database.cockroachdb.scenario import PLAN, Scenario, connected
 
 
 def present(answers, *, killed=()):
@@ -42,3 +47,10 @@ def test_such_a_member_votes_but_no_further_loss_is_tolerated():
 
 def test_a_region_that_served_a_login_has_an_open_port_whatever_the_names_of_its_pods_lead_to():
     assert present({1: False, 2: False, 3: False}).state.tolerates_loss
+
+
+@pytest.mark.parametrize(("blocked", "answers"), [(REGIONS[:1], True), (REGIONS, False)])
+def test_a_member_is_not_blamed_for_the_clients_of_one_region(monkeypatch, blocked, answers):
+    monkeypatch.setattr(endpoints, "_answers_sql", lambda _dialer, endpoint, _timeout: endpoint[0] not in blocked)
+    ports = endpoints.probe_sql_ports(Fleet(PLAN, "attach", (), frozenset()), Mock(), MemberCache(PLAN))
+    assert [port.answers for port in ports] == [answers] * 9

@@ -182,7 +182,8 @@ def _get(dialer, region, host, port, path, ca_file, *, within):
 
 
 def _answers_sql(dialer, endpoint, timeout):
-    region, host, _ = endpoint
+    _, host, _ = endpoint
+    region = host.split(".")[-4]
     node = [node for node in dialer.cluster.nodes if node.region == region][int(re.match(r"cockroachdb-(\d)", host)[1])]
     return node.running and node.number not in dialer.closed_sql_ports
 
