@@ -25,7 +25,7 @@ from meshproof.model.plan import Cni, Plan
 DAEMON_SET, DEPLOYMENT = "DaemonSet", "Deployment"
 PROXY_NAMESPACE, PROXY = "kube-system", "kube-proxy"
 
-_CNI_WORKLOADS = {
+CNI_WORKLOADS = {
     Cni.CALICO_BGP: {"calico-node": DAEMON_SET, "calico-typha": DEPLOYMENT, "calico-kube-controllers": DEPLOYMENT},
     Cni.CILIUM_CLUSTERMESH: {"cilium": DAEMON_SET, "cilium-operator": DEPLOYMENT, "clustermesh-apiserver": DEPLOYMENT},
 }
@@ -54,7 +54,7 @@ def find_down(cluster: Cluster, plan: Plan, part: Part) -> list[Down]:
             return _of_dns(cluster, plan, pods)
         if part is Part.PROXY:
             return list(_of_workloads(cluster, pods, [PROXY_NAMESPACE], {PROXY: DAEMON_SET}))
-        kinds = _CNI_WORKLOADS.get(plan.cni, {})
+        kinds = CNI_WORKLOADS.get(plan.cni, {})
         in_use = {pod["metadata"]["namespace"] for pod in pods if workload_of(pod) in kinds}
         return list(_of_workloads(cluster, pods, sorted(in_use & mesh_namespaces(plan, cluster.region)), kinds))
     return []

@@ -141,12 +141,11 @@ def certificate_folder(container: KubeObject, database: DatabasePlan) -> str:
     return folder.rstrip("/") if folder.startswith("/") and "$" not in folder else database.certificate_folder
 
 
-def volume_secrets(volume: KubeObject, *, required: bool = False) -> Iterator[str]:
-    """Yield the names of the Secrets in a `secret` or `projected` volume; with `required`, not the optional ones."""
+def volume_secrets(volume: KubeObject) -> Iterator[str]:
+    """Yield the names of the Secrets in a `secret` or `projected` volume."""
     sources = [volume, *((volume.get("projected") or {}).get("sources") or ())]
     for secret in (source["secret"] for source in sources if "secret" in source):
-        if not (required and secret.get("optional")):
-            yield secret.get("secretName") or secret["name"]
+        yield secret.get("secretName") or secret["name"]
 
 
 def pod_secrets(pod: KubeObject) -> set[str]:

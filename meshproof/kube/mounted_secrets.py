@@ -13,8 +13,9 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from meshproof.certificates import find_chain_error, find_validity_error
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.database import volume_secrets
 from meshproof.kube.errors import suppress_status
+from meshproof.kube.references import SECRET, pod_references, read_object
+from meshproof.model.facts import Reference
 from meshproof.model.plan import DatabasePlan
 from meshproof.model.preconditions import Established, PreconditionError, reading
 
@@ -24,8 +25,8 @@ _RESTORE = "restore the Secret, or finish the rotation of the certificates"
 
 def required_secrets(pods: Iterable[KubeObject]) -> tuple[str, ...]:
     """Return the sorted names of the Secrets without which the kubelet cannot mount the pods' volumes."""
-    volumes = (volume for pod in pods for volume in pod["spec"].get("volumes") or ())
-    return tuple(sorted({name for volume in volumes for name in volume_secrets(volume, required=True)}))
+    references = (found for pod in pods for found in pod_references(pod["spec"], pod["metadata"]["namespace"]))
+    return tuple(sorted({found.name for found in references if found.kind == SECRET and found.volume}))
 
 
 def require_secrets(
@@ -57,14 +58,10 @@ def require_secrets(
 
 
 def _read_entries(cluster: Cluster, namespace: str, name: str) -> dict[str, str]:
-    """Return a Secret's data. Raises PreconditionError if the Secret is absent or may not be read.
-
-    It uses a list request filtered by name, which RBAC allows whether it grants `list` on all Secrets or on this one.
-    """
+    """Return a Secret's data. Raises PreconditionError if the Secret is absent or may not be read."""
     with suppress_status(HTTPStatus.FORBIDDEN):
-        for secret in cluster.items(f"/api/v1/namespaces/{namespace}/secrets", fieldSelector=f"metadata.name={name}"):
-            if secret["metadata"]["name"] == name:
-                return secret.get("data") or {}
+        if secret := read_object(cluster, Reference(SECRET, namespace, name)):
+            return secret.get("data") or {}
         observed = f"they mount Secret {namespace}/{name}, which does not exist"
         raise PreconditionError(_NO_REJOIN, observed=observed, remedy="create it again")
     raise PreconditionError(

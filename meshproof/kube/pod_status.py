@@ -102,11 +102,12 @@ def last_event(item: KubeObject, events: Sequence[KubeObject], reasons: Collecti
     own = [event for event in events if event["involvedObject"].get("uid") == item["metadata"].get("uid")]
     earliest = datetime.fromisoformat(_unready_since(item) or _EPOCH) - CLOCK_TOLERANCE
     latest = datetime.now(UTC) + CLOCK_TOLERANCE
-    current = [event for event in own if event.get("reason") in reasons and earliest <= _last_seen(event) <= latest]
-    return max(current, key=_last_seen, default={})
+    current = [event for event in own if event.get("reason") in reasons and earliest <= last_seen(event) <= latest]
+    return max(current, key=last_seen, default={})
 
 
-def _last_seen(event: KubeObject) -> datetime:
+def last_seen(event: KubeObject) -> datetime:
+    """Return when an event last occurred; 1970 if it does not say."""
     repeated = (event.get("series") or {}).get("lastObservedTime")
     try:
         return datetime.fromisoformat(repeated or event.get("lastTimestamp") or event.get("eventTime") or _EPOCH)

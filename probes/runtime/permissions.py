@@ -104,12 +104,14 @@ class DatabaseNames:
     Attributes:
         secrets: the Secrets that the pods mount. If None, the environment file's node and client Secrets are assumed.
         config_maps: the ConfigMaps that hold the database's `--join` list, which every run reads.
+        needed_config_maps: (namespace, name) of the ConfigMaps that the database, DNS and the CNI need to start.
     """
 
     stateful_sets: tuple[str | None, ...] = (None,)
     pods: tuple[str | None, ...] = (None,)
     secrets: tuple[str, ...] | None = None
     config_maps: tuple[str, ...] = ()
+    needed_config_maps: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True)

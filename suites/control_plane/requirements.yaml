@@ -17,7 +17,8 @@ requirements:
     method:
       observation: >-
         Reads the CNI's DaemonSets and Deployments, Calico's TigeraStatus objects and `cilium-dbg status` of every
-        Cilium agent.
+        Cilium agent. Looks up what the workloads' next pods refer to, as DB-FORM-004 does, and the Service in
+        `FELIX_TYPHAK8SSERVICENAME`.
       met: >-
         Every workload has all desired replicas ready, every TigeraStatus is Available and neither Progressing nor
         Degraded, and every Cilium agent reports Ok or Disabled. A remark names a release that is newer than meshproof
@@ -26,7 +27,7 @@ requirements:
         A component is unhealthy, is scaled to zero or has unready replicas, also those of a stuck rollout; a Cilium
         workload is missing; or a cluster lacks a component that most clusters have. Also if an agent, Typha or
         clustermesh-apiserver crashes during the run; a crash in the hour before is a remark. An agent that is down
-        fails the gate even while pods reach each other.
+        fails the gate even while pods reach each other. So does a missing object that a pod needs at its next start.
       inconclusive: A cluster, node or agent could not be read, or a component reports no status.
     next_check: Read the events and the log of that component.
     remedy: Inspect the events and logs of the reported component. Restore its replicas, or install it if it is missing.

@@ -11,6 +11,7 @@ from meshproof import Finding, NodeRef, PathRef, Plan, RegionRef, Subject, Verdi
 from meshproof.analysis.availability import down_by_phase, down_finding, restore_replicas
 from meshproof.analysis.cni_state import describe_health_age, unread_interfaces
 from meshproof.analysis.crashes import check_crashes
+from meshproof.analysis.references import check_references
 from meshproof.analysis.routing.bgp import describe_state, down_cause, identity_gaps, is_local, peer_covers
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.analysis.routing.mesh_fixes import KVSTORE, MeshFixes
@@ -29,6 +30,7 @@ from meshproof.model.facts import (
     MeshConfiguration,
     Node,
     PodPurpose,
+    References,
     Routing,
 )
 from meshproof.model.facts.findings import describe_node_path, describe_nodes, missing_node_gaps
@@ -657,3 +659,9 @@ def _unreached_node(path: str, detail: str, *, probed: bool) -> Finding:
 def test_no_cni_container_crashes(crashes: Crashes) -> Verdict:
     """Verify that no container of the CNI exits abnormally during the run (MESH-CP-001)."""
     return check_crashes(crashes, PodPurpose.CNI)
+
+
+@requirement("MESH-CP-001", supplementary=True)
+def test_cni_pods_can_start_again(references: References) -> Verdict:
+    """Verify that no object is missing that a CNI pod needs at its next start (MESH-CP-001)."""
+    return check_references(references.cni, references.gaps_in("cni"))

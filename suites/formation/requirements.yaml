@@ -91,6 +91,9 @@ requirements:
         Reads the StatefulSets of the headless Service `database.service` or, without any, its pods. Requests `/health`
         and `/health?ready=1` (Patroni's `/liveness` and `/readiness`) on the console port of every planned pod from its
         own region, unless `policy.allow` closes that port. CockroachDB's TLS on it is left to SEC-TLS-002.
+        Looks up what the next pod refers to, unless that is optional: Secrets, ConfigMaps and their keys, claims, the
+        ServiceAccount, PriorityClass and RuntimeClass. If it may not read an object, it looks for the kubelet's report
+        that a running pod's volume lacks it. Without one, the answer on survival names the kind as not verified.
       met: >-
         The desired and the Ready pods both equal the region's planned replicas, and every request returns 200. A failed
         first attempt is a remark. So is a setting that can keep CockroachDB from recovering:
@@ -101,6 +104,7 @@ requirements:
         or get no response. Also if a container crashes during the run; a crash in the hour before is a remark.
         Also if a store is in memory, on an `emptyDir` or ephemeral volume, or on no volume. Also if a Ready pod refuses
         its SQL port to every node that tries, while another pod accepts them and its own other ports refuse none.
+        Also if an object or a key that a pod needs at its next start is missing, or is being deleted.
       inconclusive: >-
         A cluster's StatefulSets or pods could not be listed, a planned pod was not probed, or an endpoint is absent,
         has moved or needs a login (3xx, 4xx).

@@ -26,6 +26,7 @@ from meshproof.analysis.formation.members import (
     region_of_node,
 )
 from meshproof.analysis.parsers.images import image_digest, image_tag, is_same_image
+from meshproof.analysis.references import check_references
 from meshproof.analysis.service.health import check_readiness
 from meshproof.model.advice import Kubectl, NextCheck
 from meshproof.model.availability import Down, Problem, State
@@ -39,6 +40,7 @@ from meshproof.model.facts import (
     NodeCapacity,
     PayloadExchange,
     PodPurpose,
+    References,
     Workloads,
 )
 from meshproof.model.facts.findings import gap_findings
@@ -723,3 +725,9 @@ def _refused_nodes(
 def test_no_database_container_crashes(crashes: Crashes) -> Verdict:
     """Verify that no container of the database exits abnormally during the run (DB-FORM-004)."""
     return check_crashes(crashes, PodPurpose.DATABASE)
+
+
+@requirement("DB-FORM-004", supplementary=True)
+def test_database_pods_can_start_again(references: References) -> Verdict:
+    """Verify that no object is missing that a database pod needs at its next start (DB-FORM-004)."""
+    return check_references(references.database, references.gaps_in("database"))

@@ -1,13 +1,14 @@
 """Verify clustermesh-apiserver, and the Cilium agents' connections to their own and remote clusters (NET-ROUTE)."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
 from meshproof.analysis.cni_state import CANNOT_RECONNECT, disconnection_cause, slow_reconnect_gaps
 from meshproof.analysis.routing.expected import planned_nodes
-from meshproof.model.advice import NextCheck
+from meshproof.analysis.routing.mesh_fixes import ready_kvstores
+from meshproof.model.advice import Kubectl, NextCheck
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     Component,
@@ -334,7 +335,7 @@ def _kvstoremesh_gaps(plan: Plan, federation: Federation, unobserved_caches: set
         )
 
 
-@requirement("NET-ROUTE-007", needs=["cilium", "cilium-agents"])
+@requirement("NET-ROUTE-007", needs=["cilium", "cilium-agents"], optional_facts=["cilium-agents", "federation"])
 def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that remote cluster endpoints match current node addresses and Service ports (NET-ROUTE-007).
 
@@ -351,6 +352,8 @@ def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federati
         subject = describe_config(plan, setting)
         found.add(_check_endpoint_addresses(inventory, federation, subject, setting, remote))
         found.violations += _wrong_port(inventory, subject, setting, remote)
+    exposed = [pod.region for pod in ready_kvstores(inventory)] + [regions[config.remote].name for config in settings]
+    found.violations += _missing_services(inventory, dict.fromkeys(exposed))
     configured = {setting.region for setting in settings}
     return conclude(
         expected="every remote cluster endpoint has current addresses and the port of that cluster's kvstore",
@@ -425,8 +428,23 @@ def _wrong_port(inventory: Inventory, subject: str, setting: RemoteClusterConfig
                 f"port {setting.port}",
                 cause="that cluster's Service clustermesh-apiserver now has another NodePort",
             )
-    elif services:
-        yield Finding(ClusterRef(remote), f"a Service {CLUSTERMESH_APISERVER}", f"{CLUSTERMESH_APISERVER} not found")
+
+
+def _missing_services(inventory: Inventory, regions: Iterable[str]) -> Iterator[Finding]:
+    """Report each of the `regions` whose kvstore has no Service. Established connections outlive that."""
+    for region in regions:
+        names = {service.name for service in inventory.services if service.region == region}
+        if names and CLUSTERMESH_APISERVER not in names:
+            yield Finding(
+                ClusterRef(region),
+                f"a Service {CLUSTERMESH_APISERVER}",
+                f"Service {CLUSTERMESH_APISERVER} not found",
+                cause="no agent and no other cluster can connect to this cluster's kvstore again",
+                advice=NextCheck(
+                    "Find out what removed the Service. Cilium's Helm chart creates it, and it needs its former port.",
+                    Kubectl(region, ("get", "services", "--all-namespaces", "-l", f"k8s-app={CLUSTERMESH_APISERVER}")),
+                ),
+            )
 
 
 _NOT_CONFIGURED = "the Secret cilium-clustermesh lacks this cluster, or the agent has not loaded it"

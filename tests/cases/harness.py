@@ -39,7 +39,7 @@ def judge(requirement, plan, facts, *, without=(), only=()):
     """
     verdicts = [
         call_check(check.function, lambda name: plan if name == "plan" else getattr(facts, name))
-        for check in checks_on(*(only or families().keys() - {"crashes"}))
+        for check in checks_on(*(only or families().keys() - {"crashes", "references"}))
         if check.requirement == requirement and set(check.marks.get("needs", ())).isdisjoint(without)
     ]
     return worst_outcome(verdict.outcome for verdict in verdicts).value, "; ".join(

@@ -61,6 +61,12 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         follows=DATABASE_POD_DOWN | ids("NET-DNS", 6, 7) | ids("NET-POD", 22, 23) | {"SEC-TLS-003"},
         layer=Layer.AVAILABILITY,
     )
+    yield database_fault(
+        "database-config-map-missing",
+        f"the ConfigMap that the running database pod of {second.name} mounts was deleted",
+        "DB-FORM-004",
+        Delete(second.name, f"/api/v1/namespaces/{namespace}/configmaps/{plan.service}"),
+    )
     budget = f"/apis/policy/v1/namespaces/{namespace}/poddisruptionbudgets/{plan.service}-budget"
     other_pods = {"selector": {"matchLabels": {"app": "cockroach"}}}
     for name, description, step in (

@@ -81,6 +81,15 @@ def _clusters(lab: LabTopology) -> Iterator[Fault]:
         confirm=cannot_connect(server, third.nodes[0].address, third.kvstore_port),
         follows=REMOTE_STATE_LOST | {"MESH-CP-001"},
     )
+    yield Fault(
+        name="kvstore-service-missing",
+        summary=f"the Service of the clustermesh API server of {third.name} was deleted",
+        layer=Layer.CONTROL,
+        requirement="NET-ROUTE-007",
+        steps=(Delete(third.name, f"{SYSTEM}/services/{KVSTORE}"),),
+        confirm=cannot_connect(server, third.nodes[0].address, third.kvstore_port),
+        follows=REMOTE_STATE_LOST,
+    )
     host = third.nodes[-1].name
     pinned = {"replicas": 2, "template": {"spec": {"nodeSelector": {"kubernetes.io/hostname": host}}}}
     yield Fault(

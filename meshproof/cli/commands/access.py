@@ -23,6 +23,7 @@ from meshproof.kube.config import read_kubeconfig
 from meshproof.kube.errors import ApiError, suppress_status
 from meshproof.kube.join_list import list_join_config_maps
 from meshproof.kube.labels import OWNED
+from meshproof.kube.references import list_config_maps
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.model.formatting import format_list
 from meshproof.model.section import adapter
@@ -249,7 +250,8 @@ def _require_known_region(handles: Sequence[ClusterHandle], region: str | None, 
 
 def _granted_names(fleet: Fleet, cluster: Cluster) -> DatabaseNames:
     config_maps = list_join_config_maps(cluster, fleet.plan.database) if fleet.plan.database else ()
-    return replace(database_names(fleet, cluster), config_maps=config_maps)
+    needed = list_config_maps(cluster, fleet.plan)
+    return replace(database_names(fleet, cluster), config_maps=config_maps, needed_config_maps=needed)
 
 
 class _ActiveOutageError(ProvisionError):

@@ -20,6 +20,7 @@ from meshproof.model.facts.outage import *
 from meshproof.model.facts.policy import *
 from meshproof.model.facts.quality import *
 from meshproof.model.facts.reachability import *
+from meshproof.model.facts.references import *
 from meshproof.model.facts.routing import *
 from meshproof.model.facts.tls import *
 from meshproof.model.facts.underlay import *

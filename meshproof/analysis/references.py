@@ -1,0 +1,70 @@
+"""Judge whether the objects exist that pods need at their next start."""
+
+from collections.abc import Sequence
+
+from meshproof.model.advice import Kubectl, NextCheck
+from meshproof.model.facts import Gap, Presence, Reference, References, WorkloadNeeds
+from meshproof.model.formatting import format_list
+from meshproof.model.subjects import ObjectRef
+from meshproof.model.verdict import Finding, Setting, Verdict, conclude, not_tested
+
+_FAULTS = {
+    Presence.MISSING: "does not exist",
+    Presence.LACKS_KEY: "has no key {key}",
+    Presence.DELETING: "is being deleted",
+}
+
+
+def check_references(workloads: Sequence[WorkloadNeeds], gaps: Sequence[Gap]) -> Verdict:
+    """Verify that nothing is known to be missing that the next pods of `workloads` need.
+
+    An object that the run could not see is a remark here, and limits the answer on survival.
+    """
+    expected = "no object is missing that a pod needs at its next start"
+    if not workloads and not gaps:
+        return not_tested(expected, "needs a run that has read the templates of Ready pods", opt_in=True)
+    found = [(workload, *entry) for workload in workloads for entry in workload.references]
+    violations: dict[tuple[str, str], Finding] = {}  # several volumes, keys and pods can need one object
+    for workload, reference, presence in found:
+        if presence in _FAULTS:
+            finding = _finding(workload, reference, _FAULTS[presence].format(key=reference.key))
+            violations.setdefault((finding.subject, finding.observed), finding)
+    seen = {(workload.region, str(reference)) for workload, reference, state in found if state is Presence.EXISTS}
+    unseen = sorted({str(reference) for _, reference, presence in found if presence is Presence.UNSEEN})
+    return conclude(
+        expected=expected,
+        examined=len(workloads),
+        what="workloads",
+        measured=f"objects seen to exist: {len(seen)}",
+        violations=violations.values(),
+        gaps=gaps,
+        remarks=[f"not verified to exist, because the run may not read it: {format_list(unseen)}"] if unseen else [],
+    )
+
+
+def _finding(workload: WorkloadNeeds, reference: Reference, fault: str) -> Finding:
+    path = "spec" if workload.kind == "Pod" else "spec.template"
+    effect = f"needs {reference}, which {fault}"
+    resources = (f"{workload.kind.lower()}s",)
+    return Finding(
+        ObjectRef(workload.region, str(reference)),
+        "to exist, with the keys that pods refer to",
+        f"{fault}, and a pod needs it at its next start",
+        setting=Setting(workload.region, workload.kind, workload.name, path, effect, resources, workload.namespace),
+        effects=(),
+        controls=(),  # the traffic of running pods says nothing about their next start
+        advice=NextCheck(
+            f"Find out whether the {reference.kind} or the reference was changed. Restart no pod until they agree.",
+            Kubectl(workload.region, ("describe", reference.resource, reference.name), reference.namespace),
+        ),
+    )
+
+
+def unseen_kinds(references: References) -> tuple[str, ...]:
+    """Return the kinds, in the plural, of the objects that pods need to start and that a run could not see."""
+    workloads = (*references.database, *references.dns, *references.cni)
+    if not references.database or references.gaps:  # as in a run that did not look
+        return ("Secrets", "ConfigMaps")
+    kinds = {found.kind for workload in workloads for found, state in workload.references if state is Presence.UNSEEN}
+    named = [f"{kind}s" for kind in ("Secret", "ConfigMap") if kind in kinds]
+    return (*named, *(["other objects" if named else "some objects"] if len(kinds) > len(named) else []))
