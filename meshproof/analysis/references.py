@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from meshproof.model.advice import Kubectl, NextCheck
-from meshproof.model.facts import Gap, Presence, Reference, References, WorkloadNeeds
+from meshproof.model.facts import Gap, Presence, Reference, WorkloadNeeds
 from meshproof.model.formatting import format_list
 from meshproof.model.subjects import ObjectRef
 from meshproof.model.verdict import Finding, Setting, Verdict, conclude, not_tested
@@ -58,13 +58,3 @@ def _finding(workload: WorkloadNeeds, reference: Reference, fault: str) -> Findi
             Kubectl(workload.region, ("describe", reference.resource, reference.name), reference.namespace),
         ),
     )
-
-
-def unseen_kinds(references: References) -> tuple[str, ...]:
-    """Return the kinds, in the plural, of the objects that pods need to start and that a run could not see."""
-    workloads = (*references.database, *references.dns, *references.cni)
-    if not references.database or references.gaps:  # as in a run that did not look
-        return ("Secrets", "ConfigMaps")
-    kinds = {found.kind for workload in workloads for found, state in workload.references if state is Presence.UNSEEN}
-    named = [f"{kind}s" for kind in ("Secret", "ConfigMap") if kind in kinds]
-    return (*named, *(["other objects" if named else "some objects"] if len(kinds) > len(named) else []))
