@@ -2,14 +2,15 @@
 
 import gzip
 import http.client
+import math
 import socket
 import ssl
 import zlib
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
-from functools import lru_cache
+from functools import lru_cache, partial
 from http import HTTPStatus
 from itertools import product
 
@@ -17,9 +18,12 @@ from meshproof.analysis.formation.members import PlannedMember
 from meshproof.concurrency import map_concurrently
 from meshproof.logs import timed
 from meshproof.model.facts import HealthResponse
+from meshproof.probes.agent.repeats import repeat_if_cut_short
 from meshproof.probes.database.interface import Dialer
 
 MAX_BODY_BYTES = 64 << 20
+
+_CLOSED = (ssl.SSLEOFError, ConnectionResetError, BrokenPipeError)  # the second includes RemoteDisconnected
 
 _NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 """What the releases of OpenSSL report if the answer to a ClientHello is plain HTTP."""
@@ -33,12 +37,14 @@ class HttpsResponse:
         status: None if the request failed.
         detail: the error message.
         date: the Date header, or else the local time.
+        is_cut_short: the server closed or reset the connection before it responded.
     """
 
     status: int | None
     body: bytes
     detail: str
     date: datetime
+    is_cut_short: bool = False
 
     @property
     def error(self) -> str:
@@ -71,8 +77,16 @@ def https_get(
 
     Without one, a port that has no TLS is asked in plain HTTP; SEC-TLS-002 reports such a port.
     The timeout applies to each socket operation. Failures are returned, not raised.
+    The request is repeated if the server ends the connection without a response, as a busy one does.
     """
-    timeout_s = within.total_seconds()
+    request = partial(_get_once, dialer, region, host, port, path, ca_file, timeout_s=within.total_seconds())
+    response: HttpsResponse = repeat_if_cut_short(request, lambda reply: reply.is_cut_short, math.inf)
+    return response
+
+
+def _get_once(
+    dialer: Dialer, region: str, host: str, port: int, path: str, ca_file: str | None, *, timeout_s: float
+) -> HttpsResponse:
     connection: _ForwardedConnection | None = None
     try:
         connection = _ForwardedConnection(host, dialer.forward(region, host, port), client_context(ca_file), timeout_s)
@@ -88,7 +102,9 @@ def https_get(
         return no_response(f"no response within {timeout_s:g} s")
     except (OSError, EOFError, zlib.error, http.client.HTTPException) as error:
         message = getattr(error, "verify_message", "") or getattr(error, "strerror", "") or str(error)
-        return no_response(dialer.last_error(region, host, port) or message or type(error).__name__)
+        in_pod = dialer.last_error(region, host, port)
+        is_closed = "reset" in in_pod if in_pod else isinstance(error, _CLOSED)
+        return replace(no_response(in_pod or message or type(error).__name__), is_cut_short=is_closed)
     finally:
         if connection is not None:
             connection.close()

@@ -4,6 +4,7 @@ import socket
 import struct
 import threading
 from contextlib import closing, suppress
+from datetime import timedelta
 from ipaddress import IPv4Address
 from unittest.mock import Mock
 
@@ -14,6 +15,7 @@ from meshproof.model.fleet import DatabaseAccess
 from meshproof.model.plan import DatabasePlan
 from meshproof.model.verdict import Outcome
 from meshproof.probes.agent import dial, repeats
+from meshproof.probes.database.https import https_get
 from meshproof.probes.observers.reachability import database
 from meshproof.probes.observers.tls.control_logins import ControlClient
 from meshproof.suites.reachability import test_gray_failures as checks
@@ -62,7 +64,8 @@ class BusyServer(PgServer):
             self.faults.pop(0)(connection)
         elif self.https:
             with self.context.wrap_socket(connection, server_side=True) as secured:
-                secured.recv(100)
+                secured.recv(1000)
+                secured.sendall(b"HTTP/1.0 200 OK\r\n\r\n")
         else:
             super().handle_startup(connection)
 
@@ -171,3 +174,11 @@ def test_control_login_is_repeated_unless_it_was_rejected(fake_clock, faults, me
         client = ControlClient(dialer, DatabasePlan(), DatabaseAccess("root", "ca.crt"))
         ((login,),) = client.log_in([("west", member)]).values()
     assert (login.accepted, server.connections) == (accepted, connections), login.detail
+
+
+@pytest.mark.parametrize("fault", [close, reset])
+def test_http_request_that_was_cut_short_is_repeated(fake_clock, fault):
+    with closing(BusyServer(fault, https=True)) as server:
+        dialer = Mock(forward=lambda *_: ("127.0.0.1", server.port), last_error=lambda *_: "")
+        response = https_get(dialer, "east", "db.east", 8080, "/patroni", None, within=timedelta(seconds=30))
+    assert (response.status, server.connections) == (200, 2)
