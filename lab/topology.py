@@ -372,7 +372,7 @@ class LabTopology:
         return Budgets(
             convergence=Budgets.convergence * self.slowdown,
             pod_ready=Budgets.pod_ready * self.slowdown,
-            dns_change=_DNS_CHANGE * self.slowdown,
+            dns_change=_DNS_CHANGE * self.slowdown**2,  # it includes the start of pods, as `rejoin` does
             # A region reboots with the CPU time that the others leave. That took 2.1 times as long with half of each
             # core, and 6.4 times with 40 %.
             rejoin=rejoin * self.slowdown**2,

@@ -1,6 +1,8 @@
 """Stop or restart CoreDNS and recreate database pods through the Kubernetes API, while probing DNS resolution."""
 
+import os
 import secrets
+import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager
 from datetime import timedelta
@@ -11,11 +13,11 @@ from meshproof.analysis.dns.zones import DEFINITIVE_RCODES, describe_dns_respons
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import list_database_pods
-from meshproof.kube.errors import DeadlineExceeded, PodGone
+from meshproof.kube.errors import DeadlineExceeded, PodGone, ProbeError
 from meshproof.kube.objects import is_ready
 from meshproof.model import disruption
 from meshproof.model.facts import DnsResponse, QueryPurpose
-from meshproof.model.formatting import format_list
+from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import RegionPlan
 from meshproof.model.preconditions import PreconditionError
 from meshproof.polling import poll
@@ -23,7 +25,7 @@ from meshproof.probes.observers.dns.discovery import find_cluster_dns
 from meshproof.probes.observers.dns.resolution import DnsQuery, send_queries
 from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.deploy import ipv4_of
+from meshproof.probes.runtime.deploy import ipv4_of, restart_count
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.provision.outages.components import plan_database_pod_deletion, plan_pod_deletion, plan_scale_down
 from meshproof.scenarios.disruptor import RECOVERY_TIMEOUT, Disruptor
@@ -34,6 +36,9 @@ RESOLVER_TIMEOUT = timedelta(seconds=5)
 """The time for which a resolver retries a query."""
 
 QUERY_TIMEOUT_S = 2.0
+
+MAX_LOAD_PER_CORE = 2
+"""The load average above which the time that a lab's pods need to start says nothing about them."""
 
 
 class DnsOutage:
@@ -93,7 +98,8 @@ class DnsOutage:
     def restart(self, region: str, *, only_one: bool = False) -> Condition:
         """Force-delete all CoreDNS pods of a region, or with `only_one` the first.
 
-        Return a condition that holds once the region has as many Ready CoreDNS pods as it had pods before.
+        Return a condition that holds once the region has as many Ready CoreDNS pods as it had pods before. It
+        raises ProbeError while a lab lacks the CPU to start them, and if that has made them miss `budgets.dns_change`.
         """
         before = self._servers(region)
         deleted = before[:1] if only_one else before
@@ -101,12 +107,28 @@ class DnsOutage:
         declared = disruption.DELETE_DNS_POD if only_one else disruption.DELETE_ALL_DNS_PODS
         self._disruptor.apply(declared, [region], steps, self._require_ready_servers)
         old = {pod["metadata"]["uid"] for pod in deleted}
+        due = time.monotonic() + self._clusters.fleet.plan.budgets.dns_change.total_seconds()
+        shortage = ""
 
         def condition(_cluster: Cluster, _observer: ProbePod) -> tuple[bool, str]:
-            serving = [pod for pod in self._servers(region) if _is_serving(pod) and pod["metadata"]["uid"] not in old]
-            return len(serving) >= len(before), f"{len(serving)} of {len(before)} DNS servers are ready"
+            nonlocal shortage
+            new = [pod for pod in self._servers(region) if pod["metadata"]["uid"] not in old]
+            serving = sum(map(_is_serving, new))
+            if serving < len(before):
+                shortage = "" if any(map(_has_crashed, new)) else self._cpu_shortage()
+            elif time.monotonic() < due:
+                shortage = ""
+            if shortage:
+                raise ProbeError(f"the lab lacks the CPU to start its DNS pods in time: {shortage}")
+            return serving >= len(before), f"{serving} of {len(before)} DNS servers are ready"
 
         return condition
+
+    def _cpu_shortage(self) -> str:
+        """Describe the load of this host if the clusters are a lab on it and it is overloaded; otherwise return ""."""
+        load, cores = os.getloadavg()[0], os.cpu_count() or 1
+        is_short = self._clusters.fleet.provider == "lab" and load > MAX_LOAD_PER_CORE * cores
+        return f"its host has a load average of {load:.0f} on {pluralize(cores, 'core')}" if is_short else ""
 
     def recreate_member(self, region: str) -> tuple[str, IPv4Address, IPv4Address]:
         """Delete a region's first database pod and wait until its replacement has an IP address.
@@ -227,6 +249,11 @@ class DnsOutage:
 def _has_left(pod: KubeObject) -> bool:
     """Return whether a pod is terminating, or was evicted and is never going to be Ready."""
     return "deletionTimestamp" in pod["metadata"] or pod.get("status", {}).get("phase") in ("Succeeded", "Failed")
+
+
+def _has_crashed(pod: KubeObject) -> bool:
+    states = (container.get("state") or {} for container in pod.get("status", {}).get("containerStatuses") or ())
+    return restart_count(pod) > 0 or any("terminated" in state for state in states)
 
 
 def _is_serving(pod: KubeObject) -> bool:

@@ -1,5 +1,6 @@
 """The disruptive DNS checks, against a model of each region's DNS servers and database pods."""
 
+import time
 from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
@@ -210,6 +211,50 @@ def test_servers_that_do_not_become_ready_are_violated(model):
     verdict = model.run(RESTART)
     assert verdict.outcome is Outcome.VIOLATED
     assert "0 of 2 DNS servers are ready" in verdict.observed
+
+
+STARTING = {"conditions": []}
+
+
+def set_host(model, monkeypatch, provider, load):
+    model.fleet = replace(model.fleet, provider=provider)
+    monkeypatch.setattr(dns_outage, "os", Mock(getloadavg=lambda: (load, 0, 0), cpu_count=lambda: 2))
+
+
+@pytest.mark.parametrize(
+    ("provider", "load", "status", "outcome"),
+    [
+        ("lab", 30, STARTING, Outcome.INCONCLUSIVE),
+        ("lab", 30, {}, Outcome.MET),
+        ("lab", 30, STARTING | {"containerStatuses": [{"restartCount": 1}]}, Outcome.VIOLATED),
+        ("lab", 30, STARTING | {"containerStatuses": [{"state": {"terminated": {"exitCode": 1}}}]}, Outcome.VIOLATED),
+        ("lab", 4, STARTING, Outcome.VIOLATED),
+        ("attach", 30, STARTING, Outcome.VIOLATED),
+    ],
+)
+def test_starved_lab_is_not_blamed_on_its_dns(model, monkeypatch, provider, load, status, outcome):
+    set_host(model, monkeypatch, provider, load)
+    model.cluster(FIRST).replacement_status = status
+    verdict = model.run(RESTART)
+    assert verdict.outcome is outcome
+    assert ("the lab lacks the CPU" in verdict.observed) is (outcome is Outcome.INCONCLUSIVE)
+
+
+@pytest.mark.parametrize(
+    ("share", "alter", "outcome"),
+    [(0.5, None, Outcome.MET), (0.5, servfail, Outcome.VIOLATED), (1.01, None, Outcome.INCONCLUSIVE)],
+)
+def test_slow_start_in_a_starved_lab_excuses_only_its_own_delay(model, monkeypatch, share, alter, outcome):
+    set_host(model, monkeypatch, "lab", 30)
+    model.after = alter or model.after
+    ready_at = []
+
+    def is_serving(_pod):
+        ready_at.append(time.monotonic() + share * PLAN.budgets.dns_change.total_seconds())
+        return time.monotonic() >= ready_at[0]
+
+    monkeypatch.setattr(dns_outage, "_is_serving", is_serving)
+    assert model.run(RESTART).outcome is outcome
 
 
 @pytest.mark.parametrize("check", [SERVER_LOSS, REMOTE_OUTAGE, RESTART])

@@ -55,7 +55,7 @@ def test_a_slow_host_has_looser_budgets(slow_host):
     assert resolve_environment("lab").budgets == Budgets(
         convergence=ms(75_000),
         pod_ready=ms(37_500),
-        dns_change=ms(25_000),
+        dns_change=ms(62_500),
         rejoin=ms(562_500),
         rto=ms(100_000),
         rtt=ms(62.5),
