@@ -22,6 +22,7 @@ def describe_restart_limits(references: References, results: RunResults, plan: P
     if kinds.difference(_NAMED):
         limits.append("other objects" if limits else "some objects")
     has_bgp = plan.cni is Cni.CALICO_BGP and plan.bgp is not BgpTopology.NONE
-    if has_bgp and results.row(PORTS_ARE_OPEN).verdict not in (Outcome.MET, Outcome.VIOLATED):
+    decided = (row.requirement.id for row in results.rows if row.verdict in (Outcome.MET, Outcome.VIOLATED))
+    if has_bgp and PORTS_ARE_OPEN not in decided:
         limits.append("new BGP connections")
     return f"not verified for a restart: {format_list(limits)}" if limits else ""
