@@ -396,8 +396,9 @@ def test_randomly_named_pods_without_login(cluster, tls_servers, certificates, p
     pods = [f"cockroachdb-x7k{number}" for number in range(3)]
     dialer = LocalDialer({(host.replace("db-", "db-x7k"), port): local for (host, port), local in tls_servers.items()})
     monkeypatch.setattr(observer, "member_cache", lambda *_: MemberCache(plan, lambda _: pods))
+    fleet = SimpleNamespace(plan=plan, database=None)
     for outcome in (Outcome.MET, Outcome.VIOLATED):
-        facts = observer.observe_without_login(SimpleNamespace(fleet=SimpleNamespace(plan=plan)), dialer)
+        facts = observer.observe_without_login(SimpleNamespace(fleet=fleet), dialer)
         decided = {
             name: outcome for name, outcome in outcomes(plan, facts).items() if outcome is not Outcome.INCONCLUSIVE
         }
