@@ -53,6 +53,17 @@ database:
   # memory: 8Gi
   access:
     user: root
-    ca_file: certs/ca.crt
-    certificate: certs/client.root.crt
-    key: certs/client.root.key
+    ca_file: ~/.meshproof/certs/ca.crt
+    certificate: ~/.meshproof/certs/client.root.crt
+    key: ~/.meshproof/certs/client.root.key
+
+# The guide installs no network policy, and a run fails until you add one. `meshproof init` fits this section to yours.
+policy:
+  roles:
+    database: app=cockroachdb
+    client: app=cockroachdb-client
+  region_label: ""
+  ingress_only: true
+  allow:
+    - {from: database, to: database, ports: [26257, 26258, 8080]}
+    - {from: client, to: database, ports: [26257, 8080]}

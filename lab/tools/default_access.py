@@ -45,7 +45,7 @@ def default_access(
     access = DefaultAccess(folder / "prod.yaml", folder / "verifier.kubeconfig")
     contexts = [f"--context={region.name}" for region in admin.plan.regions]
     commands = (
-        ("init", *contexts, f"--certs-dir={_copy_certificates(admin, folder / 'certs')}", "-o", access.environment),
+        ("init", *contexts, f"--certs-dir={copy_certificates(admin, folder / 'certs')}", "-o", access.environment),
         ("rbac", access.environment, "--apply"),
         ("kubeconfig", access.environment, "-o", access.kubeconfig, "--duration=24h"),
     )
@@ -58,7 +58,7 @@ def default_access(
             grant_verifier_roles(admin.plan, admin.folder.admin_kubeconfig)
 
 
-def _copy_certificates(admin: RunningLabAdmin, folder: Path) -> Path:
+def copy_certificates(admin: RunningLabAdmin, folder: Path) -> Path:
     """Copy the database's CA and root login to `folder`, named as `cockroach cert` does; return the folder."""
     login = database_access(admin.pki)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)

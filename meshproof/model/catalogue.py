@@ -35,13 +35,17 @@ FILE = "FILE"
 """Stands for the environment file in the remedy of a not-tested verdict. The reports of a live run name the file."""
 
 _LINES = {
+    **dict.fromkeys(
+        (Capability.DATABASE, Capability.DATABASE_CA), "`database.access` (an SQL user, its credentials and the CA)"
+    ),
+    Capability.POLICY: "the section `policy` (`meshproof init` drafts it)",
     Capability.NODE_PROBES: "`probes.host_network: true`",
     Capability.PACKET_CAPTURE: "`probes.capture: true`",
     Capability.WORKLOAD_PROBES: "`probes.workload_access: send`",
     Capability.WORKLOAD_LISTENERS: "`probes.workload_access: listen`",
     Capability.PROBE_TRAFFIC: "`underlay.probe_traffic: true`",
 }
-"""The entries of `ENABLED_BY` whose value does not depend on the environment."""
+"""What to write in the file, for the entries of `ENABLED_BY` whose key alone does not say that."""
 
 
 class Severity(str, Enum):
@@ -194,7 +198,10 @@ def missing_capability_verdict(fleet: Fleet, needs: frozenset[Capability]) -> Ve
     declared = min(tier, Tier.SECRETS)
     keys = list(dict.fromkeys(steps))
     tiers = [declared.prerequisite] if declared > fleet.tier else []  # a key has no effect below its tier
-    opt_in = not EXPECTED_KEYS.difference(fleet.plan.scope.exclude).issuperset(keys + tiers)
+    expected = EXPECTED_KEYS.difference(fleet.plan.scope.exclude)
+    if fleet.plan.database:  # or the question of its ports would pass unasked
+        expected |= {ENABLED_BY[Capability.POLICY]}
+    opt_in = not expected.issuperset(keys + tiers)
     verdict = not_tested("", f"needs {' and '.join(keys + tiers)}", opt_in=opt_in, prerequisites=tiers + keys)
     return replace(verdict, remedy=_enabling_step(fleet, missing, declared))
 

@@ -383,7 +383,7 @@ def _lower_first(sentence: str) -> str:
 def _declared_ports(plan: Plan) -> str:
     """Return the ports that the plan opens on the database, like "26257/8080"."""
     flows = plan.policy.all_flows if plan.policy else ()
-    ports: dict[int, None] = {}
+    ports = dict.fromkeys(plan.database.ports if plan.database and not flows else ())
     for flow in flows:
         if flow.target == DATABASE:
             ports |= dict.fromkeys(flow.ports)
@@ -413,12 +413,9 @@ def _gap_sentence(basis: _Basis) -> str:
 
 
 def _absence_sentence(basis: _Basis, plan: Plan) -> str:
-    """Return the answer's sentence about open ports if the plan has a database but no `policy`; otherwise "".
-
-    `meshproof init` writes that section if any network policy selects the database.
-    """
+    """Return the answer's sentence about open ports if the plan has a database but no `policy`; otherwise ""."""
     is_absent = basis.question.name == "ports" and plan.database and plan.policy is None
-    return "The network policy is absent from the file, so any port may be open" if is_absent else ""
+    return "The file declares no allowed flows, so any port may be open" if is_absent else ""
 
 
 def _violation_sentence(row: RequirementResult, basis: _Basis, run: _Run) -> str:

@@ -21,6 +21,7 @@ from meshproof.model.facts import ExcludedNode, Gap, Inventory, Node, Pod, Servi
 from meshproof.model.facts.availability import Problem, State
 from meshproof.model.facts.inventory import describe_node_problem
 from meshproof.model.plan import Plan, RegionPlan
+from meshproof.probes.observers.formation.discovery import runs_cockroachdb
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of
@@ -83,6 +84,11 @@ def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
         gaps=tuple(gaps),
         unreachable=clusters.unreachable,
         obstacles=probe_set.obstacles(),
+        undeclared_database=tuple(
+            region
+            for region in clusters.regions
+            if plan.database is None and any(map(runs_cockroachdb, objects[region, "pods"]))
+        ),
     )
     return restrict_inventory(inventory, plan, unobserved)
 

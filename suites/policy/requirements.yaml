@@ -272,17 +272,19 @@ requirements:
     severity: critical
     ground: proven
     confirm: policies
-    needs: [policy]
     method:
       observation: >-
         Evaluates each cluster's policies for each of its database pods or, if it has none, for a pod with the planned
         labels. Staged policies and the engine's enforcement mode are ignored. A policy of the Admin or Baseline tier
         counts in the directions in which it has a Deny rule, unless the CNI is known to ignore it. A policy that the
-        engine rejected does not count.
-      met: Every database pod is selected for ingress and, unless `policy.ingress_only` is set, egress.
+        engine rejected does not count. It needs only the `database` section. If the file lacks that too, although
+        several clusters run CockroachDB, it is not tested and fails the gate.
+      met: >-
+        Every database pod is selected for ingress. With a `policy` section that lacks `ingress_only`, it is also
+        selected for egress.
       violated: No policy selects a pod in one of the directions.
       inconclusive: Policies or namespaces could not be read, or only an invalid or unmodelled policy may select the pod.
-    next_check: Compare the selectors of that cluster's policies with the labels of its database pods.
+    next_check: Check that the cluster has a policy for the database, and compare its selector with the pods' labels.
     remedy: >-
       Apply each region's policy in its own cluster. Its selector must match that region's database pods, and its peers
       those of all regions.

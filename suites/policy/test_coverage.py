@@ -10,7 +10,7 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.calico.network_sets import admitted_sets
 from meshproof.analysis.policy.conformance.closed_world import evaluate_undeclared_flows
 from meshproof.analysis.policy.conformance.deciders import policy_setting
-from meshproof.analysis.policy.conformance.observed import database_endpoints, database_pods, intent_of
+from meshproof.analysis.policy.conformance.observed import database_endpoints, database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.conformance.required import required_connections
 from meshproof.analysis.policy.decide import unmodelled_policies
 from meshproof.analysis.policy.model import (
@@ -28,7 +28,7 @@ from meshproof.analysis.policy.undeclared.allowed import find_validation_error
 from meshproof.analysis.policy.undeclared.search import restricted_directions
 from meshproof.analysis.routing.settings import calico_setting
 from meshproof.model.advice import Fix, FixKind
-from meshproof.model.facts import Gap, Policies, PolicyEndpoint, RemoteEndpoints
+from meshproof.model.facts import Gap, Inventory, Policies, PolicyEndpoint, RemoteEndpoints
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.layer import Layer
@@ -36,7 +36,7 @@ from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.plan import DATABASE, Cni, Plan
 from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude
+from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude, not_applicable, not_tested
 from meshproof.suites import skips
 
 STAGED = frozenset({PolicyKind.STAGED_GLOBAL_NETWORK_POLICY})
@@ -49,6 +49,7 @@ _CAUSES = {
     IDENTITY: "the agent has not synced the identities from the remote cluster's kvstore",
 }
 
+_NO_DATABASE = not_tested("", "needs the database section", opt_in=True)
 _NO_DATABASE_ROLE = skips.not_tested_if(
     lambda plan: all(role.name != DATABASE for role in intent_of(plan).roles), "needs the policy section"
 )
@@ -57,7 +58,30 @@ _NO_REGION_LABEL = skips.not_applicable_if(
 )
 
 
-@requirement("NET-POL-014", needs=["policy"])
+def _nothing_to_protect(plan: Plan) -> Verdict | None:
+    if plan.protects_database:
+        return None
+    if plan.database is None:
+        return _NO_DATABASE
+    is_excluded = not {"NET-POL", "NET-POL-014"}.isdisjoint(plan.scope.exclude)
+    return not_tested("", "needs the policy section", opt_in=True) if is_excluded else None
+
+
+def _database_is_declared(plan: Plan) -> Verdict | None:
+    return not_applicable("", "the file declares the database") if plan.database or plan.protects_database else None
+
+
+@requirement("NET-POL-014", supplementary=True, skip_if=[_database_is_declared], predicted_skip=lambda: _NO_DATABASE)
+def test_no_database_is_left_out(plan: Plan, inventory: Inventory) -> Verdict:
+    """Fail the gate if the file was written before the database was installed, and so asks nothing about it."""
+    regions = [region.name for region in plan.regions if region.name in inventory.undeclared_database]
+    if len(regions) < 2:  # a database within one cluster does not depend on the mesh
+        return _NO_DATABASE
+    verdict = not_tested("", f"needs the database section, because {format_list(regions)} run CockroachDB")
+    return replace(verdict, remedy="draft the file again with `meshproof init --certs-dir DIR`")
+
+
+@requirement("NET-POL-014", skip_if=[_nothing_to_protect])
 def test_every_cluster_has_its_policy(plan: Plan, policies: Policies) -> Verdict:
     """Verify that each region's database pods are selected for ingress and egress (NET-POL-014)."""
     snapshot = snapshot_of(policies, plan)
@@ -91,11 +115,14 @@ class _DatabaseSelection:
         """Return the findings for the first database pod of a region that lacks a valid policy."""
         local = _enforced_policies(self.snapshot, region)
         found = Findings()
+        has_pods = any(pod.region == region for pod in database_pods(self.plan, self.policies))
+        if not (has_pods or self.plan.protects_database):  # nor does the file say which labels they would have
+            return Findings(gaps=[Finding(ClusterRef(region), "database pods", "no pod has a planned name")])
         for pod in database_endpoints(self.plan, self.policies, region):
             selecting = [(policy, selected_directions(self.snapshot, policy, pod)) for policy in local]
             found.gaps = found.gaps or list(_invalid_policies(self.snapshot, region, selecting))
             covered = {direction for _, directions in selecting for direction in directions}
-            missing = [direction for direction in restricted_directions(self.plan) if direction not in covered]
+            missing = [direction for direction in _required_directions(self.plan) if direction not in covered]
             if missing:
                 found.add(self._explain_missing_policy(pod, local, missing))
                 break
@@ -110,6 +137,7 @@ class _DatabaseSelection:
             )
         uncovered = format_list(direction.value for direction in missing)
         is_absent = not local and not self.snapshot.ignored and not self._may_be_omitted(region)
+        is_absent = is_absent and bool(self.snapshot.policies)
         violation = Finding(
             ClusterRef(region),
             f"{_directions(self.plan)} policy that selects the database pods of {region}",
@@ -124,7 +152,7 @@ class _DatabaseSelection:
 
     def _wrong_subject(self, pod: Endpoint) -> Setting | None:
         """Return the selector of a policy that is meant for the pod but misses it, unless the pod is mislabelled."""
-        if not intent_of(self.plan).labels(DATABASE, pod.cluster).items() <= pod.labels.items():
+        if not planned_pod(self.plan, pod.cluster).labels.items() <= pod.labels.items():
             return None
         misdirected = misdirected_policies(self.plan, self.policies, self.snapshot)
         for policy in _enforced_policies(self.snapshot, pod.cluster):
@@ -143,7 +171,10 @@ class _DatabaseSelection:
         region = pod.cluster
         elsewhere = self._selecting_policies_elsewhere(region)
         local = {regionless_name(policy) for policy in self.snapshot.policies if policy.cluster == region}
-        if not elsewhere or not local.isdisjoint(map(regionless_name, elsewhere)) or self._may_be_omitted(region):
+        is_missing = (
+            elsewhere and local.isdisjoint(map(regionless_name, elsewhere)) and not self._may_be_omitted(region)
+        )
+        if not (is_missing and self.plan.protects_database):  # only the file can say what a policy must allow
             return replace(violation, correction=Correction(SetupStep.POLICY, is_inferred=True))
         wanted = f"{_directions(self.plan)} policy that selects the database pods in {pod.namespace}"
         fix = Fix(FixKind.MISSING_POLICY, f"In {region}, apply {wanted}, {self._model(elsewhere)}.")
@@ -246,8 +277,12 @@ def _subject_fields(policy: Policy) -> list[tuple[str, str]]:
     ]
 
 
+def _required_directions(plan: Plan) -> tuple[Direction, ...]:
+    return restricted_directions(plan) if plan.protects_database else (Direction.INGRESS,)
+
+
 def _directions(plan: Plan) -> str:
-    return format_list(direction.value for direction in restricted_directions(plan))
+    return format_list(direction.value for direction in _required_directions(plan))
 
 
 def _invalid_policies(

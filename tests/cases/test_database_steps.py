@@ -217,13 +217,3 @@ def test_a_policy_that_one_region_lacks_fails(run):
 
     assert (cause["step"], cause["is_inferred"]) == ("network policy", False)
     assert cause["remedy"].endswith(f"like database-isolation in {FIRST} and {SECOND}.")
-
-
-def test_a_policy_that_all_regions_lack_is_optional(run):
-    def fleet(fleet):
-        plan = replace(fleet.plan, policy=None)
-        return replace(fleet, plan=plan, capabilities=fleet.capabilities - {Capability.POLICY})
-
-    report = run(0, fleet=fleet, policies=without_policy(REGIONS))
-
-    assert "The network policy is absent" in " ".join(" ".join(report["screen"]).split())

@@ -14,6 +14,7 @@ from meshproof.analysis.parsers.bird import parse_protocols, parse_routes
 from meshproof.lab.faults.admin import RunningLabAdmin
 from meshproof.lab.faults.steps.calico import birdcl
 from meshproof.lab.faults.steps.node import node_location
+from meshproof.lab.tools.default_access import copy_certificates
 from meshproof.lab.topology import TOPOLOGIES, aws_calico
 from meshproof.provision.lab_options import AWS_CALICO
 from tests.cases.real_calico.captured_mesh import capture
@@ -40,7 +41,9 @@ def test_run_passes_with_the_unedited_output_of_init(lab, tmp_path):
         return subprocess.run(command, cwd=Path(__file__).parents[2], env=variables).returncode
 
     draft = tmp_path / "draft.yaml"
-    assert meshproof("init", *(f"--context={region.name}" for region in lab.plan.regions), f"--output={draft}") == 0
+    contexts = [f"--context={region.name}" for region in lab.plan.regions]
+    login = f"--certs-dir={copy_certificates(lab, tmp_path / 'certs')}"
+    assert meshproof("init", *contexts, login, f"--output={draft}") == 0
     assert meshproof("run", draft, f"--reports={tmp_path}") == 0
 
 

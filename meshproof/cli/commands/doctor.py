@@ -6,7 +6,7 @@ import textwrap
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import asdict, replace
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from functools import partial
 from pathlib import Path
 
@@ -22,14 +22,15 @@ from meshproof.gathering.unreachable import find_unreachable
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
-from meshproof.model.catalogue import FILE
+from meshproof.model.catalogue import FILE, load_catalogue
+from meshproof.model.decision import Context, decide_verdict
 from meshproof.model.facts import COCKROACHDB, Policies
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import Plan
 from meshproof.model.tier import Tier
 from meshproof.model.unreachable import UnreachableCluster, lost_regions
-from meshproof.model.verdict import Outcome
+from meshproof.model.verdict import Outcome, Status
 from meshproof.probes import preflight
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
@@ -49,6 +50,7 @@ from meshproof.reporting.gate import EXIT_UNDECIDED, EXIT_VIOLATED, Gate
 from meshproof.reporting.model import Answer, AnswerEntry
 from meshproof.reporting.terminal import format_answers
 from meshproof.scenarios.survival.experiments import OutageSelection
+from meshproof.suites.policy import test_coverage
 
 _HEADINGS = {
     "tested": "Would be tested",
@@ -57,6 +59,7 @@ _HEADINGS = {
     "not-applicable": "Not applicable",
 }
 _PREDICTIONS = {Answer.YES: "tested", Answer.PARTLY: "partly", Answer.NOT_TESTED: "not-tested"}
+_HAS_POLICY = "NET-POL-014"
 _WIDTH = 120
 _COLOURS = {"ok": "green", "warning": "yellow", "error": "red"}
 
@@ -105,6 +108,8 @@ def doctor(
     results = predict_coverage(fleet, all_outages=outages == "all", policies=policies)
     tiers = tier_coverage(fleet, all_outages=outages == "all")
     gate = Gate(results, level, fleet.plan.scope, fleet.plan.waivers, datetime.now(UTC).date())
+    if policies and (errors := unprotected_database(fleet.plan, policies, gate.today)):
+        diagnostics["Network policy"] = errors
     if local := list(_check_file(environment, fleet, gate)):
         diagnostics[str(file)] = local
     failed = _has_error(diagnostics)
@@ -218,13 +223,28 @@ def _examine(clusters: Clusters, file: str) -> tuple[dict[str, list[Diagnostic]]
             diagnostics[region].append(Diagnostic("error", redact(str(error)).removeprefix(f"{region}: ")))
         else:
             accessible.append(region)
-    if not accessible or Capability.PROBE_PODS not in clusters.fleet.effective_capabilities:
+    has_probes = Capability.PROBE_PODS in clusters.fleet.effective_capabilities
+    if not accessible or not (has_probes or clusters.fleet.plan.database):
         return diagnostics, None
     policies = read_policies(clusters)
-    traffic = ProbeTraffic(clusters.fleet, policies)
-    for region in accessible:
-        diagnostics[region] += _check_traffic(traffic, region, preflight.grant_command(region, file))
+    if has_probes:
+        traffic = ProbeTraffic(clusters.fleet, policies)
+        for region in accessible:
+            diagnostics[region] += _check_traffic(traffic, region, preflight.grant_command(region, file))
     return diagnostics, policies
+
+
+def unprotected_database(plan: Plan, policies: Policies, today: date) -> list[Diagnostic]:
+    """Return an error for each cluster in which the database's lack of a network policy would fail a run."""
+    context = Context(load_catalogue().get(_HAS_POLICY), plan.waivers, today)
+    verdict, _ = decide_verdict(test_coverage.test_every_cluster_has_its_policy(plan, policies), context)
+    return [
+        Diagnostic(
+            "error", redact(f"a run would fail {_HAS_POLICY}: {each.setting or f'{each.subject}: {each.observed}'}")
+        )
+        for each in verdict.violations
+        if each.status is Status.FAILS
+    ]
 
 
 def _check_traffic(traffic: ProbeTraffic, region: str, command: str) -> list[Diagnostic]:
@@ -240,6 +260,8 @@ def _check_traffic(traffic: ProbeTraffic, region: str, command: str) -> list[Dia
 def _check_file(environment: Environment, fleet: Fleet, gate: Gate) -> Iterator[Diagnostic]:
     if fleet.database:
         yield from (Diagnostic("warning", remark) for remark in coverage_remarks(fleet.plan))
+    elif fleet.plan.database and "database.access" in fleet.plan.scope.exclude:
+        yield Diagnostic("warning", "scope.exclude has database.access, so a run passes without verifying survival")
     yield from _check_extras(environment)
     if gate.unneeded_exclusions:  # only a run shows whether they are met
         ids = format_list(gate.unneeded_exclusions)

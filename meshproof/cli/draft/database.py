@@ -3,7 +3,7 @@
 Secrets are not read: a run finds them by their certificates.
 
 The flows are a fixed baseline, or the section from which the add-on generated its policy. `flows.py` then fits
-them to the network. The pods to which a policy applies decide whether the section is enabled.
+them to the network.
 """
 
 import json
@@ -148,10 +148,9 @@ def policy_section(regions: Mapping[str, Survey], database: Entries) -> PolicyDr
         if intent := _installed_intent(policies):
             return _describe_intent(intent)
     directions = {direction for cluster in clusters for direction in cluster.directions}
-    if not directions:
-        survey.notes.append(
-            "no network policy selects the database pods of any cluster, so their ports are not verified"
-        )
+    for cluster, located in zip(clusters, (each for each in regions.values() if each.members), strict=True):
+        if not cluster.directions:
+            located.notes.append("found no network policy that selects the database pods; a run fails without one")
     region_label = _region_label(regions)
     key, value = _database_label(regions, clusters, region_label)
     ports = database["ports"].value
@@ -165,9 +164,9 @@ def policy_section(regions: Mapping[str, Survey], database: Entries) -> PolicyDr
         allow.append(_flow(DATABASE, "dcs", [ETCD_PORT], same_region=True))
     label = observed(region_label, "the label of database pods that has their region, if any")
     options = {"region_label": label}
-    if directions == {Direction.INGRESS}:
+    if Direction.EGRESS not in directions:
         options["ingress_only"] = observed(True, "no policy restricts the database's egress")
-    return PolicyDraft(roles, allow, options, enabled=bool(directions), is_baseline=True)
+    return PolicyDraft(roles, allow, options, has_policies=bool(directions), is_baseline=True)
 
 
 def _database_label(
@@ -220,7 +219,7 @@ def _describe_intent(intent: PolicyPlan) -> PolicyDraft:
     roles = {name: observed(role, source) for name, role in values.pop("roles", {}).items()}
     allow = [observed(flow, source) for flow in values.pop("allow", ())]
     options = {key: observed(value, source) for key, value in values.items()}
-    return PolicyDraft(roles, allow, options, enabled=True, is_baseline=False)
+    return PolicyDraft(roles, allow, options, has_policies=True, is_baseline=False)
 
 
 def _service_selector(survey: Survey) -> dict[str, str]:

@@ -29,7 +29,7 @@ from meshproof.cli.draft.survey import K3S_ARGUMENTS, REGION_LABEL, Survey, Surv
 from meshproof.cli.draft.unsupported import describe_unsupported, published_domains
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
-from meshproof.model.fleet import ENABLED_BY, Capability, Fleet
+from meshproof.model.fleet import Fleet
 from meshproof.model.plan import GCP_MTU, Budgets, Cni, RegionPlan, UnderlayPlan
 from meshproof.model.section import keys
 from meshproof.model.tier import DECLARABLE
@@ -57,12 +57,12 @@ _UNDERLAY = """\
   # cloud_facts: aws                      # or azure, or a file: verifies VPC routes and security groups
   # probe_traffic: true                   # with native routing: fail if firewalls allow only the database and DNS"""
 _ACCESS = """\
-  # To enable the SQL checks, run `cockroach cert create-client root` and uncomment these lines.
+  # A run exits with 11 without SQL access. Run `cockroach cert create-client root`, and uncomment these lines.
   # access:
   #   user: root
-  #   ca_file: certs/ca.crt
-  #   certificate: certs/client.root.crt
-  #   key: certs/client.root.key"""
+  #   ca_file: ~/.meshproof/certs/ca.crt
+  #   certificate: ~/.meshproof/certs/client.root.crt
+  #   key: ~/.meshproof/certs/client.root.key"""
 _CANARIES = """\
   # Outages, `watch` and the stop condition measure your own tables only through these read-only queries.
   # canaries:
@@ -72,11 +72,9 @@ _POLICY = (
     "allow to or from the database. Add a role and a flow for each one that you intend, such as metrics "
     "({namespace: monitoring, service_account: prometheus}) or backups ({cidr: 203.0.113.0/24}, or a dns_name)."
 )
-_NO_POLICY = (
-    "NETWORK POLICY IS NOT VERIFIED: no policy that selects the database pods was found. See "
-    '"Network policy" in the manual, then uncomment this section.'
+_NO_LOGIN = (
+    "A run will exit with 11, because it needs SQL access to verify survival: pass --certs-dir, or set database.access."
 )
-_SCOPE = "The gate passes without the SQL checks only while database.access is unset."
 _OPT_INS = """\
 # Each of these enables more checks. See "Verify existing clusters" in the manual.
 # ssh: {user: ubuntu, identity_file: ~/.ssh/mesh}
@@ -139,7 +137,7 @@ def draft_environment(
     if database:
         policy = _fitted_policy(policy_section(regions, database), sections, regions)
         sections.append(_policy_lines(policy))
-        flow_notes = tuple(map(one_line, policy.notes))
+        flow_notes = (*map(one_line, policy.notes), *([] if login else [_NO_LOGIN]))
     notes = (*(one_line(f"{survey.context}: {note}") for survey in surveys for note in survey.notes), *flow_notes)
     problems = tuple(one_line(f"{survey.context}: {problem}") for survey in surveys for problem in survey.problems)
     todo = [line for problem in problems for line in comment(f"TODO: {problem}")]
@@ -161,7 +159,7 @@ def _join(blocks: Iterable[Sequence[str]]) -> str:
 
 def _fitted_policy(policy: PolicyDraft, sections: list[list[str]], regions: Mapping[str, Survey]) -> PolicyDraft:
     """Return the drafted `policy` section, adjusted to what the clusters' network policies allow."""
-    if not policy.enabled:
+    if not policy.has_policies:
         return policy
     try:
         environment = load_draft(_join([*sections, _policy_lines(policy)]))
@@ -173,8 +171,6 @@ def _fitted_policy(policy: PolicyDraft, sections: list[list[str]], regions: Mapp
 
 def _policy_lines(policy: PolicyDraft) -> list[str]:
     lines = list(render({"policy": {"roles": policy.roles, "allow": policy.allow, **policy.options}}))
-    if not policy.enabled:
-        lines = [*comment(_NO_POLICY), *(f"# {line}" for line in lines)]
     return [line for text in (_POLICY, *policy.notes) for line in comment(text)] + lines
 
 
@@ -297,8 +293,6 @@ def _sections(regions: Mapping[str, Survey], database: Entries, login: Mapping[s
         return
     access = {key: Entry(value) for key, value in login.items()}
     yield [*render({"database": {**database, "access": access}}), _CANARIES, *([] if login else [_ACCESS])]
-    if not login:
-        yield [*comment(_SCOPE), *render({"scope": {"exclude": Entry([ENABLED_BY[Capability.DATABASE]])}})]
 
 
 def _region(survey: Survey) -> Entries:

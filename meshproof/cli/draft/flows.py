@@ -26,7 +26,7 @@ class PolicyDraft:
 
     Attributes:
         options: the section's keys other than `roles` and `allow`.
-        enabled: a policy in some cluster selects a database pod.
+        has_policies: a policy in some cluster selects a database pod.
         is_baseline: False if the section is the user's own design, from which nothing is left out.
         notes: a sentence for each change that was made to fit the flows to the clusters' network policies.
     """
@@ -34,7 +34,7 @@ class PolicyDraft:
     roles: Entries
     allow: list[Entry]
     options: Entries
-    enabled: bool
+    has_policies: bool
     is_baseline: bool
     notes: list[str] = field(default_factory=list)
 

@@ -150,6 +150,8 @@ class Inventory(FactFamily):
     """The clusters whose API servers do not respond. They have only gaps, in every family."""
     obstacles: tuple[Gap, ...] = ()
     """For each node that works but has no probe pod, the known reason, with a `next_check`."""
+    undeclared_database: tuple[str, ...] = ()
+    """The regions in which CockroachDB runs, if the environment file has no `database` section."""
 
     @property
     def unlisted_regions(self) -> set[str]:

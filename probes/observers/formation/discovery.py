@@ -60,6 +60,12 @@ def runs_database(pod: KubeObject) -> bool:
     return controller_of(pod)[0] not in STATELESS_CONTROLLERS and any(map(_engine, pod["spec"]["containers"]))
 
 
+def runs_cockroachdb(pod: KubeObject) -> bool:
+    """Return whether a pod is a node of CockroachDB. A client can have the same image, but has no such controller."""
+    is_stateful = controller_of(pod)[0] not in ("", *STATELESS_CONTROLLERS)
+    return is_stateful and COCKROACHDB in map(_engine, pod["spec"]["containers"])
+
+
 def _desired_replicas(cluster: Cluster, members: Sequence[KubeObject]) -> int:
     """Return the desired number of database pods: their StatefulSets' replicas if readable, else the pods found.
 

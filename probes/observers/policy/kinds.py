@@ -69,8 +69,9 @@ def policy_rules(scope: RbacScope) -> Iterator[RbacRule]:
     """Yield the RBAC rules for reading network policies, for the family "policies" and for the preflight check."""
     if scope.policy_namespace is not None or scope.has(Capability.FLOWS):
         yield from _all_rules(scope)
-    elif scope.has(Capability.PROBE_PODS):
-        purpose = "to check that network policy allows the probes"
+    elif scope.has(Capability.PROBE_PODS) or scope.has(Capability.DATABASE_PODS):
+        subject = "allows the probes" if scope.has(Capability.PROBE_PODS) else "selects the database"
+        purpose = f"to check that network policy {subject}"
         yield from (replace(rule, purpose=purpose) for rule in _all_rules(scope) if rule.verb != "update")
 
 

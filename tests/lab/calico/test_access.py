@@ -75,16 +75,19 @@ def test_commands_of_the_readme(lab, admin, fleet, admin_clients, tmp_path, caps
     first_run, region_kill = re.findall(r"^```sh\n(.*?)^```", section, re.M | re.S)
     assert len(first_run.splitlines()) == 5
     assert "disruption" not in first_run
+    assert "--certs-dir ~/.meshproof/certs " in first_run
+    first_run = first_run.replace("~/", f"{tmp_path}/home/")  # another HOME would hide pip's configuration
     ignored = shutil.ignore_patterns(".*", "tests", "reports", "site", "__pycache__")
     clone = shutil.copytree(ROOT, tmp_path / "clone", symlinks=True, ignore=ignored)
-    (clone / "certs").mkdir()
+    certificates = tmp_path / "home/.meshproof/certs"
+    certificates.mkdir(parents=True)
     login = fleet.database
     for name, path in {
         "ca.crt": login.ca_file,
         "client.root.crt": login.certificate,
         "client.root.key": login.key,
     }.items():
-        shutil.copy(path, clone / "certs" / name)
+        shutil.copy(path, certificates / name)
     subprocess.run([sys.executable, "-m", "venv", tmp_path / "venv"], check=True)
     (site,) = tmp_path.glob("venv/lib/*/site-packages")
     (site / "dependencies.pth").write_text(sysconfig.get_path("purelib"))  # test_wheel.py checks that they suffice

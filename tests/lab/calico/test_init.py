@@ -10,7 +10,7 @@ def test_recovers_calico_design(lab, tmp_path):
     drafted = assert_recovers_design(lab, tmp_path / "draft.yaml", "networks")
 
     assert drafted.database.engine == POSTGRESQL
-    assert drafted.scope.exclude == ("database.access",), "the draft has no SQL login"
+    assert drafted.scope.exclude == (), "only the user may leave a question out"
 
 
 def test_only_reads_and_requests_no_secret(lab, tmp_path, monkeypatch):

@@ -50,6 +50,6 @@ def test_verdicts_do_not_depend_on_the_shape(profile, regions, database):
     changed = {
         key[0]: verdict.outcome for key, verdict in verdicts.items() if verdict.outcome is not reference[key].outcome
     }
-    assert changed == ({} if database else dict.fromkeys(OF_REMOTE_ZONES, Outcome.NOT_TESTED))
+    assert changed == ({} if database else dict.fromkeys((*OF_REMOTE_ZONES, "NET-POL-014"), Outcome.NOT_TESTED))
     areas = {key[0].rpartition("-")[0] for key, verdict in verdicts.items() if verdict.outcome is Outcome.MET}
     assert areas >= {"NET-ADDR", "NET-UNDR", "NET-ROUTE", "NET-POD", "NET-MTU", "NET-DNS", "MESH-CP"}

@@ -17,6 +17,7 @@ from meshproof.provision.addons import policy as addon
 from tests.topologies import vary
 from tests.unit.analysis.policy.conformance import policy_world
 
+NO_POLICY = "found no network policy that selects the database pods"
 OUTPUT = Path("meshproof.yaml")
 ARN = "arn:aws:eks:us-east-1:123456789012:cluster/East"
 START = "exec /cockroach/cockroach start --locality=cloud=x,region=db-{} --port=26258 --sql-addr=:26257"
@@ -266,15 +267,17 @@ def test_drafts_a_valid_file(clusters, shape, expected):
     assert {key: values.get(key) for key in expected} == expected
 
 
-def test_marks_origins_and_explains_exclusions(clusters):
+def test_marks_origins_and_leaves_nothing_out(clusters, capsys):
     for cluster in clusters:
         database(cluster)
     draft, text = init(), " ".join(OUTPUT.read_text().split())
     for phrase in ("node_count: 2 # observed", "10.1.0.0/16 # estimated", "DIFFERS in west: 4", "tier: probes"):
         assert phrase in text
-    assert draft["scope"] == {"exclude": ["database.access"]}
-    assert "policy" not in draft
-    assert "NETWORK POLICY IS NOT VERIFIED" in text
+    assert not {"scope", "waivers"} & draft.keys()
+    assert {flow["to"] for flow in draft["policy"]["allow"]} == {"database"}
+    notes = capsys.readouterr().err
+    assert notes.count(NO_POLICY) == len(clusters)
+    assert "A run will exit with 11, because it needs SQL access" in notes
 
 
 @pytest.mark.parametrize("rule", [{}, {"from": [{"podSelector": {"matchLabels": {"app": "debug-client"}}}]}])
@@ -295,7 +298,7 @@ def test_policy_rules_never_become_intent(clusters, rule):
 @pytest.mark.parametrize(
     "groups", [["crd.projectcalico.org"], ["projectcalico.org"], ["crd.projectcalico.org", "projectcalico.org"]]
 )
-def test_finds_calico_policy_in_either_group(clusters, groups, resource):
+def test_finds_calico_policy_in_either_group(clusters, groups, resource, capsys):
     """With native v3 CRDs, crd.projectcalico.org does not exist (https://github.com/projectcalico/calico/pull/12062)."""
     for cluster in clusters:
         calico(cluster)
@@ -303,7 +306,8 @@ def test_finds_calico_policy_in_either_group(clusters, groups, resource):
         cluster.add(resource, "db/database", spec={"selector": 'app.kubernetes.io/name == "cockroachdb"'})
         cluster.groups = groups
         cluster.items = partial(policies_only_in, groups[0], cluster.items)
-    assert "policy" in init()
+    init()
+    assert capsys.readouterr().err.count(NO_POLICY) < len(clusters)
 
 
 @pytest.mark.parametrize(
@@ -338,7 +342,7 @@ def test_egress_is_required_if_any_cluster_restricts_it(clusters, spec, ingress_
         ("adminnetworkpolicies", {"priority": 1, "subject": {"namespaces": {}}, "ingress": [{"action": "Deny"}]}, True),
     ],
 )
-def test_the_policy_section_is_enabled_if_a_real_pod_is_selected(clusters, resource, spec, selects):
+def test_warns_unless_a_policy_selects_a_real_pod(clusters, resource, spec, selects, capsys):
     for cluster in clusters:
         database(cluster)
         for pod in cluster.items("/api/v1/namespaces/db/pods"):
@@ -348,7 +352,8 @@ def test_the_policy_section_is_enabled_if_a_real_pod_is_selected(clusters, resou
         cluster.add(resource, "db/database", spec=spec)
         if resource != "networkpolicies":
             cluster.groups = ["crd.projectcalico.org", "cilium.io", "policy.networking.k8s.io"]
-    assert ("policy" in init()) is selects
+    assert "policy" in init()
+    assert (capsys.readouterr().err.count(NO_POLICY) < len(clusters)) is selects
 
 
 def test_finds_a_policy_on_a_label_that_the_service_does_not_use(clusters):
