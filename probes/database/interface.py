@@ -155,8 +155,11 @@ class DatabaseAdapter(Protocol):
     def clear(self) -> None:
         """Drop the workload database. Idempotent."""
 
+    def list_temporary(self) -> list[str]:
+        """Return the names of the temporary databases of all runs, and never a user's. Raises DatabaseError."""
+
     def drop(self, name: str) -> None:
-        """Drop a temporary database that another adapter of this run created. Idempotent. Raises DatabaseError."""
+        """Drop a temporary database that another adapter created. Idempotent. Raises DatabaseError."""
 
     def unhealthy_reason(self) -> str:
         """Query the database, and return why it is not healthy, or "" if it is. Pod status is not considered."""
@@ -166,6 +169,9 @@ class DatabaseAdapter(Protocol):
 
     def read_load(self) -> Sequence[NodeLoad]:
         """Return each live node's load; empty if the engine does not spread load. Raises DatabaseError if unknown."""
+
+    def read_dead_store_time(self) -> timedelta | None:
+        """Return the time after which an absent node's data is rebuilt elsewhere, if ever. Raises DatabaseError."""
 
     def primary_region(self) -> str:
         """Return the region of the primary or of the workload's leaseholders; "" if unknown."""

@@ -102,9 +102,9 @@ class KubernetesOutages:
 
         def start_timers() -> None:
             for workload in rollbacks:
-                start_timer(
-                    self._fleet, workload, request.ttl + OPERATOR_DELAY if workload in operators else request.ttl
-                )
+                # Without a StatefulSet, the pods return only with their operator, which therefore must not be late.
+                waits = workload in operators and any(other.region == workload.region for other in stateful_sets)
+                start_timer(self._fleet, workload, request.ttl + OPERATOR_DELAY if waits else request.ttl)
 
         def pause_operators() -> None:
             for operator in operators:

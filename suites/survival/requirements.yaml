@@ -92,16 +92,18 @@ requirements:
     method:
       observation: >-
         After each region outage and graceful shutdown, polls node liveness and replication while the workload
-        continues, then reads all keys from every region.
+        continues. It then lists CockroachDB's ranges again, and reads all keys from every region.
       met: >-
-        The database is fully replicated within `budgets.rejoin` of healing, and the restored regions serve reads and
-        writes. A stall above `budgets.stall` in a surviving region produces a remark.
+        Within `budgets.rejoin` of healing, the database is fully replicated and survives the loss of each region that
+        it survived before. The restored regions serve reads and writes. A stall above `budgets.stall` in a surviving
+        region produces a remark.
       violated: >-
-        Recovery exceeds `budgets.rejoin`, a node or pod does not return, the regions' final reads diverge, or the
-        service of a surviving majority has a crash after healing, or is degraded for longer than `budgets.rto`.
+        Recovery exceeds `budgets.rejoin`, a node or pod does not return, rebuilt replicas leave a quorum in one region,
+        the regions' final reads diverge, or the service of a surviving majority has a crash after healing, or is
+        degraded for longer than `budgets.rto`.
       inconclusive: >-
         An outage could not be run or its record is incomplete, observation ended before the budget expired, a final
-        read is missing, or a restored region has no acknowledged read or write after recovery.
+        read or the placement is missing, or a restored region has no acknowledged read or write after recovery.
     next_check: >-
       See in the timeline in `survival/` when routes and DNS returned, then read the region's pod logs in `histories/`.
     remedy: >-

@@ -262,7 +262,7 @@ def test_regions_rejoin_automatically(plan: Plan, outages: Sequence[Outage]) -> 
     times: list[float] = []
     for outage in complete_outages(relevant, found.gaps, "operations"):
         read_gaps = gap_findings(outage.gaps, "finals")
-        found.gaps += read_gaps
+        found.gaps += (*read_gaps, *gap_findings(outage.gaps, "misplaced"))
         found.add(_check_rejoin_time(plan, outage, limit))
         recovered = outage.at(Milestone.RECOVERED)
         if recovered is None:
@@ -292,7 +292,8 @@ def _check_rejoin_time(plan: Plan, outage: Outage, limit: float) -> Findings:
     expected = f"fully replicated within {limit:g} s of healing"
     unobserved = max(unobserved_time(outage, region.name, healed, recovered or ended) for region in plan.regions)
     if recovered is None:
-        finding = Finding(subject, expected, f"not fully replicated after {ended - healed:.1f} s")
+        state = outage.misplaced or "not fully replicated"
+        finding = Finding(subject, expected, f"{state} after {ended - healed:.1f} s")
         api_gaps = gap_findings(outage.gaps, "after")  # the database's health is read through the API servers
         if ended - healed - unobserved >= limit and not api_gaps:
             return Findings(violations=[finding])

@@ -48,9 +48,9 @@ def predict_impact(plan: Plan, database: Database, mode: OutageMode, regions: Se
     spared = others if mode in SINGLE_POD_MODES else None
     units = [unit for unit in database.placement if loses_quorum(plan, database, unit, regions, spared)]
     in_use = [unit for unit in units if not unit.dropped]
-    lost = grouped((name, unit.unit) for unit in in_use for name in _databases(unit))
+    lost = grouped((name, unit.unit) for unit in in_use for name in databases_of(unit))
     required = [unit for unit in in_use if not is_declared(plan, unit)]
-    exempt = tuple(sorted(set(lost).difference(*map(_databases, required))))
+    exempt = tuple(sorted(set(lost).difference(*map(databases_of, required))))
     unknown = next((gap.observed for gap in placement_gaps(plan, database)), "")
     unread = database.gaps_naming("nodes", "stores")
     if lost and mode in SINGLE_POD_MODES and (unread or not database.nodes):
@@ -88,7 +88,8 @@ def refusal_remedy(impact: Impact, accepted: Collection[str]) -> str:
     return "to accept that, pass " + " ".join(f"--accept-quorum-loss {shlex.quote(name)}" for name in names)
 
 
-def _databases(unit: Placement) -> set[str]:
+def databases_of(unit: Placement) -> set[str]:
+    """Return the databases with data in a group of ranges, by their names in --accept-quorum-loss."""
     if unit.dropped is None:
         return {UNKNOWN}
     owners = (owner for owner in unit.owners if not is_shared(unit) or ("." in owner and not owner.startswith("/")))

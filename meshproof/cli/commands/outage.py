@@ -53,6 +53,7 @@ from meshproof.reporting.loader import COMPLIANCE_JSON, load_run
 from meshproof.scenarios.preconditions import LAST_CHECK, failing_canary, read_load, require_healthy
 from meshproof.scenarios.refusals import Prerequisites
 from meshproof.scenarios.restarts import RestartHistory, catch_up_time
+from meshproof.scenarios.survival.dead_stores import DeadStoreTime, read_dead_store_time, require_no_dead_store
 from meshproof.scenarios.survival.experiments import (
     Experiment,
     FaultDurations,
@@ -249,6 +250,7 @@ class Readings:
     health: Established | PreconditionError
     loads: Sequence[NodeLoad] = ()
     pods: Sequence[DatabasePod] = ()
+    dead_store_time: DeadStoreTime = None
 
 
 class PlanWriter:
@@ -278,6 +280,7 @@ class PlanWriter:
             yield f"   Others:    {_SIDE_EFFECTS[experiment.mode]}"
         yield from self._prerequisites(Prerequisites.of_outage(load_catalogue()).for_mode(plan, experiment.mode))
         yield from self._health(experiment.mode, impacts)
+        yield from self._establish(partial(require_no_dead_store, plan, experiment, self._state.dead_store_time))
         for regions in impacts:
             yield from self._dry_run(OutageRequest(experiment.mode, regions, FaultDurations.of(plan, experiment).ttl))
 
@@ -403,8 +406,9 @@ def state_of(plan: Plan, database: DatabaseAdapter, list_pods: Callable[[], Sequ
     """
     with reading("the placement of the ranges"):
         placement = database.read_placement()
+    dead_store_time = read_dead_store_time(database)
     try:
         health = require_healthy(plan, database, list_pods, LAST_CHECK, partial(failing_canary, plan, database))
-        return Readings(placement, health, read_load(database), list_pods())
+        return Readings(placement, health, read_load(database), list_pods(), dead_store_time)
     except PreconditionError as error:
-        return Readings(placement, error)
+        return Readings(placement, error, dead_store_time=dead_store_time)

@@ -263,6 +263,7 @@ class Outage(FactFamily):
             may be empty.
         checked: the consistency result, if the history was checked in parts. `operations` then lack their outputs.
         pods: the database pods throughout; None in older recordings.
+        misplaced: the ranges that kept the database from recovering, as they depend on a region and did not before.
     """
 
     name: str
@@ -294,6 +295,7 @@ class Outage(FactFamily):
     watched: bool = False
     checked: CheckedHistory | None = None
     pods: tuple[PodSample, ...] | None = None
+    misplaced: str = ""
 
     def about(self, detail: str = "", *, anomaly: str = "") -> Subject:
         """Return the subject "NAME", "NAME: DETAIL" or "NAME: ANOMALY", which refers to the outage and its regions."""

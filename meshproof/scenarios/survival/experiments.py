@@ -34,6 +34,9 @@ OVERRUN = timedelta(seconds=2)
 INJECTION = timedelta(minutes=2)
 """An allowance for a fault to take effect."""
 
+START_UP = timedelta(minutes=1)
+"""An allowance for database pods to start and report their liveness after a rollback."""
+
 PREPARATION = timedelta(minutes=45)
 """An allowance for each outage's trial restart, its waits for health and a late recovery, and the final reads."""
 
@@ -293,7 +296,15 @@ class FaultDurations:
 
         The rollback must not happen while the runner is alive, so this includes the time for the injection.
         """
-        return INJECTION + self.timeout + self.longest
+        return INJECTION + self.longest
+
+    @property
+    def longest_absence(self) -> timedelta:
+        """The longest time for which the target's database nodes are away, even if only the timer restores them.
+
+        Machines that lose power have no timer. For them, this is the time to stop, to stay off and to boot.
+        """
+        return self.ttl + START_UP
 
 
 def takes_majority(plan: Plan, experiment: Experiment) -> bool:

@@ -48,6 +48,7 @@ from meshproof.probes.database.interface import (
 from meshproof.provision.outages import OutageRequest, Outages, RollbackRemark
 from meshproof.scenarios.preconditions import LAST_CHECK, read_load, require_healthy, require_survival, require_writable
 from meshproof.scenarios.restarts import RestartHistory, target_pods
+from meshproof.scenarios.survival.dead_stores import PlacementComparison, read_dead_store_time, require_no_dead_store
 from meshproof.scenarios.survival.experiments import OVERRUN, Experiment, FaultDurations, takes_majority, trial_regions
 from meshproof.scenarios.survival.history import HistoryRecorder
 from meshproof.scenarios.survival.monitor import PODS_INTERVAL, MonitorSamples, ProbeMonitor
@@ -236,6 +237,7 @@ class _ExperimentRun:
         context, experiment = self._context, self._experiment
         tried = self._try_restarts()
         self._wait_for_catch_up(tried or experiment.regions(context.plan, context.database.primary_region()))
+        placement = PlacementComparison(context.plan, context.database, experiment.mode)
         started, wall = time.monotonic(), time.time()
         with self._recording(experiment.name) as history:
             self._report("recording the baseline")
@@ -253,7 +255,7 @@ class _ExperimentRun:
             self._inject_and_heal(history, samples, targets)
             context.restarts.record(target_pods(before, experiment.mode, targets))
             self._report(f"{format_list(targets)} restored; waiting for full replication")
-            self._wait_for_recovery(history, samples)
+            self._wait_for_recovery(history, samples, placement)
             self._report("verifying the data")
             self._workload.pause()
             self._mark(Milestone.ENDED)
@@ -289,11 +291,12 @@ class _ExperimentRun:
             seconds=round(time.monotonic() - started, 3),
             remarks=(*self._remarks, *samples.remarks),
             edits=tuple(self._edits),
-            gaps=(*samples.gaps, *self._gaps),
+            gaps=(*samples.gaps, *self._gaps, *placement.gaps),
             impact=self._impact,
             ranges=tuple(samples.ranges),
             pods=tuple(samples.pods),
             canaries=tuple(operation for operation in operations if operation.is_canary),
+            misplaced=placement.misplaced,
         )
 
     def _try_restarts(self) -> tuple[str, ...]:
@@ -336,6 +339,10 @@ class _ExperimentRun:
 
     def _require_survival(self, targets: Sequence[str], client_problem: Callable[[], str]) -> None:
         context = self._context
+        for topic, text in require_no_dead_store(
+            context.plan, self._experiment, read_dead_store_time(context.database)
+        ):
+            log.info("precondition %s: %s", topic, text)
         self._impact = require_survival(
             context.plan,
             context.database,
@@ -698,8 +705,10 @@ class _ExperimentRun:
     def _with_readiness(self, regions: Sequence[str]) -> list[str]:
         return [region for region in regions if is_http_open(self._context.plan, region)]
 
-    def _wait_for_recovery(self, history: HistoryRecorder, samples: MonitorSamples) -> None:
-        """Wait until the database is fully replicated again, and then observe its service.
+    def _wait_for_recovery(
+        self, history: HistoryRecorder, samples: MonitorSamples, placement: PlacementComparison
+    ) -> None:
+        """Wait until the database is fully replicated and placed as safely as before, and then observe its service.
 
         The wait exceeds the rejoin budget, because measuring data loss matters most after the hardest outage.
         """
@@ -707,7 +716,9 @@ class _ExperimentRun:
         budgets = self._context.plan.budgets
         database = self._context.database
         within = budgets.rejoin + OVERRUN + database.limits.settle
-        self._health_error = poll(database.unhealthy_reason, until=lambda error: not error, within=within)
+        self._health_error = poll(
+            lambda: database.unhealthy_reason() or placement.problem(), until=lambda error: not error, within=within
+        )
         if self._health_error:
             self._remarks.append(
                 f"not fully replicated {within.total_seconds():g} s after healing: {self._health_error}"
@@ -716,7 +727,9 @@ class _ExperimentRun:
         if self._multi_active:
             self._workload.local = True
             self._workload.reconnect()
-        self._observe_recovered(history, samples, healed, recovered=self._mark(Milestone.RECOVERED))
+        now = time.monotonic()
+        self._events.append(OutageEvent(Milestone.RECOVERED, now - placement.seconds))
+        self._observe_recovered(history, samples, healed, recovered=now)
 
     def _observe_recovered(
         self, history: HistoryRecorder, samples: MonitorSamples, healed: float, recovered: float

@@ -22,6 +22,7 @@ from meshproof.model.formatting import format_list, grouped
 from meshproof.model.preconditions import PreconditionError
 from meshproof.polling import poll
 from meshproof.scenarios.preconditions import health_problem
+from meshproof.scenarios.survival.dead_stores import PlacementComparison
 from meshproof.scenarios.survival.monitor import MonitorSamples
 from meshproof.scenarios.watch.monitor import SupervisedMonitor
 from meshproof.scenarios.watch.workload import RotatingWorkload
@@ -85,6 +86,7 @@ class Watcher:
         self._totals = Totals()
         self._records: list[tuple[float, Outage]] = []
         self._loss: Loss | None = None
+        self._placement: PlacementComparison | None = None
         self._recovered: float | None = None
         self._rejoined = False
         self._overdue = False
@@ -123,6 +125,8 @@ class Watcher:
                 f"the watch did not start: the database is not healthy: {reason}",
                 remedy="find the cause with `meshproof run`",
             )
+        if self._workload and self._expected_loss:
+            self._placement = PlacementComparison(self._plan, self._workload.database, OutageMode.PODS)
         self._collect()
         self._since = time.monotonic()
         self._totals.baseline = Samples(pods=first_pods) + Samples.of(self._window)
@@ -224,7 +228,7 @@ class Watcher:
             self._recovered = self._loss.returned
         elif known is None:
             self._workload.clients.reconnect()  # a login needs system ranges that an open session does not
-        elif self._loss.returned and not self._unhealthy_reason():
+        elif self._loss.returned and not (self._unhealthy_reason() or (self._placement and self._placement.problem())):
             self._recovered = self._last_failure = time.monotonic()
             self._workload.clients.local = self._window.engine == COCKROACHDB  # the restored nodes must serve
             self._workload.clients.reconnect()
@@ -303,7 +307,10 @@ class Watcher:
     def _close_window(self) -> None:
         record = self._window
         if self._loss:
-            record = replace(with_loss(record, self._loss, self._recovered), after=self._database_pods())
+            recovered = self._recovered and self._recovered - (self._placement.seconds if self._placement else 0)
+            record = replace(with_loss(record, self._loss, recovered), after=self._database_pods())
+            if self._placement:
+                record = replace(record, misplaced=self._placement.misplaced, gaps=self._placement.gaps)
             self._expected_loss = None  # only one loss is expected
         replacements = {region: list(intervals) for region, intervals in self._monitor.replacements.items()}
         downtime = self._totals.add(self._plan, record, self._since, replacements)

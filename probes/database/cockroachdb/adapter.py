@@ -220,8 +220,14 @@ class CockroachDB:
         """Drop the workload database."""
         self.drop(self.database)
 
+    def list_temporary(self) -> list[str]:
+        """Return the names of the temporary databases of all runs."""
+        with closing(self._any_session(self._plan.login_database)) as session:
+            names = (goal.database for goal in statements.read_goals(self._status_query(session)))
+            return list(filter(temporary.is_temporary, names))
+
     def drop(self, name: str) -> None:
-        """Drop a temporary database of this run."""
+        """Drop a temporary database."""
         with closing(self._any_session(self._plan.login_database)) as session:
             session.query(f"DROP DATABASE IF EXISTS {name} CASCADE", within=self._ddl_timeout)
         temporary.dropped(name)
@@ -331,6 +337,11 @@ class CockroachDB:
             regions = {node.name: region_of_node(self._mesh_plan, node) for node in nodes}
             usage = load.parse_usage(self._console.metrics_pages(self._members)) or load.read_usage(cluster)
             return [load.load_of(node, regions, usage) for node in load.read_live_nodes(cluster)]
+
+    def read_dead_store_time(self) -> timedelta:
+        """Return the setting `server.time_until_store_dead`."""
+        with self._status() as (_, cluster):
+            return load.read_dead_store_time(cluster)
 
     def primary_region(self) -> str:
         """Return the primary region of the user's databases; "" if no region is known.

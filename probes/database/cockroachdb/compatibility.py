@@ -90,6 +90,7 @@ def try_queries(query: QueryFunction, cluster: QueryFunction) -> Iterator[Attemp
     without_metrics = f"outages, if {console.METRICS} fails or is not verified"
     yield _attempt(cluster, "crdb_internal.kv_store_status", without_metrics, statements.read_range_counts)
     yield _attempt(cluster, "CPU and disk usage in crdb_internal", without_metrics, load.read_usage)
+    yield _attempt(cluster, "SHOW CLUSTER SETTINGS", "outages of a region", load.read_dead_store_time)
 
 
 def try_ranges(query: QueryFunction, cluster: QueryFunction, database: str) -> Iterator[Attempt]:
@@ -159,6 +160,7 @@ def grants(user: str, databases: Sequence[str]) -> list[str]:
     return [
         f"ALTER ROLE {role} WITH CREATEDB",
         f"GRANT SYSTEM VIEWCLUSTERMETADATA TO {role}",
+        f"GRANT SYSTEM VIEWCLUSTERSETTING TO {role}",
         f"GRANT CONNECT, ZONECONFIG ON DATABASE {', '.join(names)} TO {role}",
         *(f"GRANT ZONECONFIG ON ALL TABLES IN SCHEMA {name}.public TO {role}" for name in names),
     ]

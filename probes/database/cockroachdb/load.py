@@ -1,15 +1,18 @@
-"""Read the CPU and disk usage of CockroachDB's nodes for the preconditions of an outage. Nothing has a default.
+"""Read CockroachDB's load and settings for the preconditions of an outage. Nothing has a default.
 
 Source: https://www.cockroachlabs.com/docs/stable/essential-metrics-self-hosted.
 """
 
 from collections.abc import Iterable, Mapping
+from datetime import timedelta
 from typing import NamedTuple
 
+from meshproof.analysis.survival.dead_stores import SETTING
 from meshproof.model.facts import NodeLoad
+from meshproof.model.values import parse_duration
 from meshproof.probes.database.cockroachdb.console import CPU as CPU_METRIC
 from meshproof.probes.database.cockroachdb.console import parse_node_id, parse_series
-from meshproof.probes.database.cockroachdb.statements import QueryFunction, parsing, read_liveness
+from meshproof.probes.database.cockroachdb.statements import QueryFunction, parsing, read_liveness, read_scalar
 from meshproof.probes.database.interface import DatabaseError
 
 CPU = (
@@ -19,6 +22,8 @@ DISKS = (
     "SELECT node_id, (metrics->>'capacity')::FLOAT8 AS capacity, (metrics->>'capacity.available')::FLOAT8 AS available "
     "FROM crdb_internal.kv_store_status"
 )
+DEAD_STORE_TIME = f"SELECT value FROM [SHOW CLUSTER SETTINGS] WHERE variable = '{SETTING}'"  # noqa: S608 - a constant
+"""Yields text such as "5m0s". SHOW CLUSTER SETTING yields an interval, whose format depends on the session."""
 
 
 class Usage(NamedTuple):
@@ -26,6 +31,12 @@ class Usage(NamedTuple):
 
     cpu: float | None
     stores: list[tuple[float | None, float | None]]
+
+
+@parsing(SETTING)
+def read_dead_store_time(query: QueryFunction) -> timedelta:
+    """Return the time after which an absent node's replicas are rebuilt on others. Raises DatabaseError."""
+    return parse_duration(read_scalar(query, DEAD_STORE_TIME))
 
 
 def read_live_nodes(query: QueryFunction) -> list[str]:

@@ -97,6 +97,9 @@ class PostgreSQL(PatroniClient):
         """Return nothing: the primary serves all clients."""
         return ()
 
+    def read_dead_store_time(self) -> None:
+        """Return None: no member takes over the data of an absent one."""
+
     def primary_region(self) -> str:
         """Return the primary's region; "" if unknown."""
         with ignore_errors("finding the primary", DatabaseError):

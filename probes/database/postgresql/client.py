@@ -212,8 +212,14 @@ class PatroniClient:
         """Drop the workload database."""
         self.drop(self.database)
 
+    def list_temporary(self) -> list[str]:
+        """Return the names of the temporary databases of all runs."""
+        with self.primary_session(login_database(self.plan)) as session:
+            names = (name for (name,) in session.query("SELECT datname FROM pg_database", within=DDL_TIMEOUT))
+            return list(filter(temporary.is_temporary, names))
+
     def drop(self, name: str) -> None:
-        """Drop a temporary database of this run."""
+        """Drop a temporary database."""
         with self.primary_session(login_database(self.plan)) as session:
             session.query(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)", within=DDL_TIMEOUT)
         temporary.dropped(name)

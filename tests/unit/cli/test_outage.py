@@ -1,6 +1,7 @@
 """`meshproof outage plan`, with the placement of the model of CockroachDB."""
 
 from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 import yaml
@@ -53,7 +54,7 @@ def test_lists_order_duration_impact_and_rollback(plan):
     assert f"{EAST}: quorum is lost by shop (range 2); REFUSED: to accept that, pass --accept-quorum-loss shop" in text
     assert f"{WEST}: no range loses quorum" in text
     assert f"Targets:   {EAST}/db-0, {EAST}/db-1\n" in text
-    assert "a timer does that after 244 s" in text
+    assert "a timer does that after 212 s" in text
     assert "scaled back; if the runner is lost, NO timer" in text
 
 
@@ -111,6 +112,12 @@ def test_canary_must_be_one_select(query):
         (lambda _: None, 0, "Store:     on a claim"),
         (lambda model: setattr(model, "defects", {"busy"}), 1, "would use 138% of its CPU"),
         (lambda model: setattr(model, "unready", {1}), 1, "is not Ready"),
+        (lambda _: None, 0, "Absence:   at most 272 s, including the rollback and the nodes' start"),
+        (
+            lambda model: setattr(model, "dead_store_time", timedelta(minutes=2)),
+            1,
+            "REFUSED:   no fault was injected: CockroachDB could declare the nodes dead",
+        ),
     ],
 )
 def test_prints_the_evidence(plan, monkeypatch, tmp_path, change, code, text):

@@ -6,6 +6,8 @@ It replaces the adapter's sessions and status; the choice of hosts is the adapte
 - A statement blocks until the client's timeout if its gateway has no quorum for the range or for node liveness, and for
   6 s after the leaseholder's region is lost.
 - A login at a node without a quorum blocks. The node is unready after 5 s, and leaves its Service 7.5 s later.
+- The voters of a node that is away for `dead_store_time` are rebuilt on other nodes, if their range has a quorum. They
+  move back 15 s after healing.
 - Leases return to the primary region after healing. Round trips between regions take 12 ms and 60 ms.
 """
 
@@ -62,6 +64,7 @@ REGIONS = EAST, CENTRE, WEST = tuple(region.name for region in PLAN.regions)
 NODES = {number: REGIONS[(number - 1) // 3] for number in range(1, 10)}
 SPREAD = (2, 3, 5, 6, 8)
 LEASE_S, UNREADY_S, LEAVES_SERVICE_S, RESTART_S = 6.0, 5.0, 12.5, 3.0
+REBALANCE_S = 15.0
 SLOW_RATE = WorkloadRate(timedelta(seconds=0.8), timedelta(seconds=2), timedelta(seconds=2))
 THROTTLED = "No license installed. The maximum number of concurrently open transactions has been reached."
 TABLE_OF = {op_type: f"meshproof.{table}" for table, op_types in TABLE_OPERATIONS.items() for op_type in op_types}
@@ -88,6 +91,7 @@ class Model(CockroachDB):
         self.clock, self.defects = clock, frozenset(defects)
         self.voters = dict.fromkeys(("system", "shop.orders", *TABLE_OF.values()), SPREAD) | (voters or {})
         self.dead, self.isolated, self.unpowered = set(), set(), set()
+        self.dead_store_time, self.balanced = timedelta(minutes=5), {}
         self.unready = set()
         self.restarts = dict.fromkeys(NODES, 0)
         self.started = dict.fromkeys(NODES, "2026-01-01T00:00:00Z")
@@ -129,6 +133,8 @@ class Model(CockroachDB):
             self.started[node] = datetime.fromtimestamp(EPOCH + self.clock.now, UTC).isoformat()
 
     def restore(self, *regions):
+        if self.lost_for(self.dead_store_time.total_seconds()):
+            self._rebuild_replicas()
         regions = set(regions or REGIONS)
         self.dead -= {node for node, region in NODES.items() if region in regions}
         self.isolated -= regions
@@ -136,6 +142,14 @@ class Model(CockroachDB):
         if self.lost_at and not self.dead | self.isolated:
             self.lost_at, self.healed_at = None, self.clock.now
         self.changed.notify_all()
+
+    def _rebuild_replicas(self):
+        live = [node for node in NODES if node not in self.dead and NODES[node] not in self.isolated]
+        for owner, voters in self.voters.items():
+            kept = [node for node in voters if node in live]
+            if 2 * len(kept) > len(voters):
+                self.balanced.setdefault(owner, voters)
+                self.voters[owner] = (*kept, *(node for node in live if node not in kept))[: len(voters)]
 
     def lost_for(self, seconds):
         return self.lost_at is not None and self.clock.now - self.lost_at >= seconds
@@ -205,10 +219,16 @@ class Model(CockroachDB):
         cpu = 0.92 if "busy" in self.defects else 0.2
         return [NodeLoad(self.ids[node], region, cpu=cpu, free_disk=0.6) for node, region in NODES.items()]
 
+    def read_dead_store_time(self):
+        return self.dead_store_time
+
     def primary_region(self):
         return EAST
 
     def read_placement(self):
+        if not (self.lost_at or self.healed_within(REBALANCE_S) or "never rebalances" in self.defects):
+            self.voters |= self.balanced
+            self.balanced = {}
         nodes = tuple(
             DatabaseNode(str(node), member.region, f"region={member.region}", f"{member.name}:26257", True, "v25.4.4")
             for node, member in zip(NODES, self._members, strict=True)

@@ -57,7 +57,9 @@ def test_healthy_model_passes(tmp_path, rto, rate):
         budgets=Budgets(rto=timedelta(seconds=rto)),
         outages=OutageSettings(hold=None if rto == 30 else timedelta(0)),
     )
-    outages = record(tmp_path, (PODS_EAST, ISOLATION, POWER, TWO), plan=plan, accepted=["all"], **rate)
+    with modelled(tmp_path, plan=plan, accepted=["all"], **rate) as context:
+        context.database.dead_store_time = timedelta(minutes=15)  # the second of two regions waits for the rejoin
+        outages = run_series(context, PODS_EAST, ISOLATION, POWER, TWO)
     judges = (
         test_failover_after_pod_loss,
         test_failover_after_partition,

@@ -188,6 +188,7 @@ def test_dead_mans_switch_outlasts_the_longest_outage(tmp_path, experiment):
         budgets=replace(PLAN.budgets, rejoin=timedelta(minutes=3)),
     )
     with modelled(tmp_path, plan=plan, accepted=["all"]) as context:
+        context.database.dead_store_time = timedelta(minutes=15)
         context.outages.broken = OutageError("only the request matters")
         with pytest.raises(OutageError):
             run_series(context, experiment)

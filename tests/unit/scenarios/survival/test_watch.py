@@ -99,6 +99,14 @@ def test_planted_fault(world, defect, violated):
     assert world.watch(expect=EAST) == dict.fromkeys(violated, "violated")
 
 
+@pytest.mark.parametrize(("defects", "outcomes"), [(set(), {}), ({"never rebalances"}, {"DB-SURV-004": "violated"})])
+def test_a_region_that_was_declared_dead_must_get_its_voters_back(world, defects, outcomes):
+    world.model.defects, world.model.dead_store_time = defects, timedelta(seconds=30)
+    world.lose(OutageMode.PODS)
+    assert world.watch(60, expect=EAST) == outcomes, world.verdicts
+    assert ("would no longer survive the loss of" in world.verdicts["DB-SURV-004"].observed) is bool(defects)
+
+
 @pytest.mark.parametrize(("mode", "expect"), [(OutageMode.POD_EACH, EAST), (OutageMode.PODS, WEST)])
 def test_another_failure_is_not_the_expected_loss(world, mode, expect):
     world.lose(mode)

@@ -16,7 +16,7 @@ from meshproof.probes.database import canaries
 from meshproof.probes.database.cockroachdb import adapter
 from meshproof.provision.outages import guard, lease, recovery, replicas
 from meshproof.scenarios import restarts
-from meshproof.scenarios.survival import history, runner, workload
+from meshproof.scenarios.survival import dead_stores, history, runner, workload
 
 EPOCH = 1.8e9
 """The Unix time at which the monotonic clock is zero."""
@@ -145,6 +145,7 @@ def virtual_time():
         Condition=lambda: Condition(clock), Event=lambda: Event(clock), Thread=lambda **keys: Thread(clock, **keys)
     )
     with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(dead_stores, "time", time)
         for module in (adapter, guard, history, recovery, replicas, restarts, runner, workload, tenacity, tenacity.nap):
             patch.setattr(module, "time", time)
         for module in (lease, runner, workload):

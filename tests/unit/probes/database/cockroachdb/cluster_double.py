@@ -1,7 +1,7 @@
 """A fake CockroachDB cluster that returns SQL rows and HTTP responses in the formats of releases 22.2 to 26.3.
 
-`stop`, `cut` and `refresh_gauges` give it the state after a fault. It has no behaviour over time, as clients see it:
-tests/unit/scenarios/survival/model.py has that.
+`stop`, `cut`, `declare_dead` and `refresh_gauges` give it the state after a fault. It has no behaviour over time,
+as clients see it: tests/unit/scenarios/survival/model.py has that.
 """
 
 import json
@@ -137,6 +137,8 @@ class ClusterDouble:
             "system": (None, (), None),
         }
         self.max_offset = "--max-offset=500ms"
+        self.time_until_store_dead = "5m0s"
+        self.settings_forbidden = False
         self.internals_forbidden = False
         self.licensed = True
         self.leaseholders_available = True
@@ -171,6 +173,16 @@ class ClusterDouble:
                 node.live = node.running = False
         for node in self.nodes:
             self.cut([node.number] * node.running, numbers)
+
+    def declare_dead(self, *numbers: int) -> None:
+        """Rebuild these nodes' voters on the others, in each range with a quorum, as after `time_until_store_dead`."""
+        live = [node.number for node in self.nodes if node.live and node.number not in numbers]
+        for unit in self.ranges:
+            kept = [number for number in unit.voters if number in live]
+            if 2 * len(kept) > len(unit.voters):
+                spare = (number for number in live if number not in (*kept, *unit.others))
+                unit.voters = (*kept, *spare)[: len(unit.voters)]
+                unit.leaseholder = unit.leaseholder if unit.leaseholder in kept else kept[0]
 
     def cut(self, sources: Iterable[int], targets: Sequence[int]) -> None:
         """Make the heartbeats from some nodes to others fail."""
@@ -324,6 +336,14 @@ class ClusterDouble:
                 *((target, f"ALTER {target} CONFIGURE ZONE USING num_replicas = 5") for target in self.zone_targets),
             ],
         )
+
+    def _settings(self, region, client, text):
+        if self.settings_forbidden:
+            raise SqlError("42501", "only users with the VIEWCLUSTERSETTING privilege may show cluster settings")
+        rows = [("diagnostics.reporting.enabled", "true", "b")]
+        if not self.virtual or client.options or self.logs_in_to_system:
+            rows.append(("server.time_until_store_dead", self.time_until_store_dead, "d"))
+        return Table([("variable", TEXT), ("value", TEXT), ("setting_type", TEXT)], rows)
 
     def _cluster_id(self, region, client, text):
         self._internal(client)
@@ -558,6 +578,7 @@ _STATEMENTS = (
     (r"SELECT .* FROM crdb_internal.kv_store_status", ClusterDouble._stores),
     (r"SELECT .* FROM crdb_internal.kv_node_status", ClusterDouble._status),
     (r"SELECT .* FROM crdb_internal.ranges_no_leases", ClusterDouble._old_ranges),
+    (r"SHOW CLUSTER SETTINGS", ClusterDouble._settings),
     (r"SHOW CLUSTER RANGES", ClusterDouble._ranges),
     (r"SHOW RANGES FROM TABLE", ClusterDouble._table_ranges),
     (r"SHOW RANGES FROM DATABASE", ClusterDouble._leases),

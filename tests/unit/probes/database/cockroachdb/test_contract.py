@@ -76,6 +76,8 @@ def test_healthy_cluster_meets_all_requirements(database, plan):
 def test_everything_that_an_outage_needs(database, plan):
     assert database.prepare(indexed=True) == ""
     assert database.primary_region() in REGIONS
+    assert database.read_dead_store_time() == timedelta(minutes=5)
+    assert database.database in database.list_temporary()
     with database._status() as (query, _):
         assert count_ranges(ranges.read_database_placement(query, database.database)) >= len(TABLE_OPERATIONS)
     placement = database.read_placement()
