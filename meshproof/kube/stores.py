@@ -21,6 +21,10 @@ DATA_LOSS = "database pods might lose their data"
 
 _HOSTNAME = "kubernetes.io/hostname"
 _KARPENTER_POOL, _DO_NOT_DISRUPT = "karpenter.sh/nodepool", "karpenter.sh/do-not-disrupt"
+_SCALE_DOWN_DISABLED = "cluster-autoscaler.kubernetes.io/scale-down-disabled"
+_NO_CLOUD = frozenset({"", "k3s", "kind"})
+"""The schemes of a Node's providerID that name no cloud's machine."""
+
 _NODE_DIRECTORIES = frozenset({"local", "hostPath"})
 _MANAGED_VOLUMES = frozenset(
     {"csi", "awsElasticBlockStore", "azureDisk", "gcePersistentDisk", "cinder", "vsphereVolume", "portworxVolume"}
@@ -46,7 +50,7 @@ def require_durable_stores(
         places = {volume["name"]: _require_claim(cluster, pod, node, volume) for volume in claimed}
         established = []
         for path, volume in stores:
-            place = places.get(volume.get("name")) or _require_pinned_host_path(pod, node, path, volume)
+            place = places.get(volume.get("name")) or _require_pinned_host_path(cluster, pod, node, path, volume)
             established.append(Established("Store", f"{cluster.region}/{name}: {path} is on {place}"))
     return established
 
@@ -106,10 +110,12 @@ def _not_located(pod: KubeObject, reason: str, remedy: str) -> PreconditionError
     return PreconditionError(DATA_LOSS, observed=observed, remedy=remedy)
 
 
-def _require_pinned_host_path(pod: KubeObject, node: KubeObject, path: str, volume: KubeObject) -> str:
+def _require_pinned_host_path(
+    cluster: Cluster, pod: KubeObject, node: KubeObject, path: str, volume: KubeObject
+) -> str:
     selected = pod["spec"].get("nodeSelector", {}).get(_HOSTNAME)
     if selected and "hostPath" in volume:
-        _require_lasting_node(node)
+        _require_lasting_node(cluster, node)
         return f"{volume['hostPath']['path']} of node {selected}, which the pod selects"
     source = next((f"the {key} volume {volume['name']}" for key in volume if key != "name"), "no volume")
     place = "in memory" if path == IN_MEMORY else f"at {path}, on {source}"
@@ -134,22 +140,40 @@ def _require_claim(cluster: Cluster, pod: KubeObject, node: KubeObject, volume: 
             remedy=f"use a CSI volume, or one with a nodeAffinity for one {_HOSTNAME}",
         )
     if _is_on_one_node(spec, node):
-        _require_lasting_node(node)
+        _require_lasting_node(cluster, node)
     return f"claim {name}, bound to the {min(sources)} volume {volume_name}"
 
 
-def _require_lasting_node(node: KubeObject) -> None:
-    """Raise PreconditionError if Karpenter may delete the node, and its local disks, once the node is empty.
+def _require_lasting_node(cluster: Cluster, node: KubeObject) -> None:
+    """Raise PreconditionError if an autoscaler may delete the node, and its local disks, once the node is empty.
 
-    See "Disruption" in Karpenter's manual.
+    See "Disruption" in Karpenter's manual, and the FAQ of Cluster Autoscaler.
     """
     metadata = node["metadata"]
-    if _KARPENTER_POOL in metadata["labels"] and metadata.get("annotations", {}).get(_DO_NOT_DISRUPT) != "true":
+    if _KARPENTER_POOL in metadata["labels"]:
+        autoscaler, annotation = "Karpenter", _DO_NOT_DISRUPT
+    elif _may_be_autoscaled(cluster, node):
+        autoscaler, annotation = "Cluster Autoscaler", _SCALE_DOWN_DISABLED
+    else:
+        return
+    if metadata.get("annotations", {}).get(annotation) != "true":
+        name = metadata["name"]
         raise PreconditionError(
             DATA_LOSS,
-            observed=f"a volume is local to node {metadata['name']}, which Karpenter may delete once the pod is gone",
-            remedy=f"kubectl annotate node {metadata['name']} {_DO_NOT_DISRUPT}=true",
+            observed=f"a volume is local to node {name}, which {autoscaler} may delete once the pod is gone",
+            remedy=f"kubectl annotate node {name} {annotation}=true",
         )
+
+
+def _may_be_autoscaled(cluster: Cluster, node: KubeObject) -> bool:
+    """Return whether a node is a cloud's machine, or Cluster Autoscaler runs in its usual namespace.
+
+    A managed control plane hides its autoscaler, so the absence of a pod does not rule one out on a cloud.
+    """
+    if node["spec"].get("providerID", "").partition(":")[0] not in _NO_CLOUD:
+        return True
+    pods = cluster.items("/api/v1/namespaces/kube-system/pods")
+    return any("cluster-autoscaler" in pod["metadata"]["name"] for pod in pods)
 
 
 def _require_bound(subject: str, item: KubeObject) -> None:

@@ -128,6 +128,28 @@ def test_refuses_a_local_disk_that_karpenter_would_delete_with_the_empty_node(ea
     outages.dry_run()
 
 
+@pytest.mark.parametrize(
+    ("provider_id", "autoscaler_pod", "refused"),
+    [
+        ("aws:///us-east-1a/i-0", False, True),
+        ("gce://project/zone/node-0", False, True),
+        ("k3s://node-0", True, True),
+        ("k3s://node-0", False, False),
+        ("", False, False),
+    ],
+)
+def test_refuses_a_local_disk_that_cluster_autoscaler_may_delete(east, outages, provider_id, autoscaler_pod, refused):
+    east["node-0"]["spec"]["providerID"] = provider_id
+    if autoscaler_pod:
+        east.add_pod("kube-system", "cluster-autoscaler-5d8f-x2", {"labels": {}}, {})
+    if refused:
+        annotation = "cluster-autoscaler.kubernetes.io/scale-down-disabled"
+        outages.assert_refused(f"(?s)Cluster Autoscaler may delete.*kubectl annotate node node-0 {annotation}=true")
+        for node in east.names("nodes"):
+            east[node]["metadata"]["annotations"] = {annotation: "true"}
+    assert "the local volume" in outages.dry_run()[1].text
+
+
 def test_a_label_that_only_has_the_name_of_the_node_does_not_pin_a_local_volume(east, outages):
     in_pool = {"matchExpressions": [{"key": "pool", "operator": "In", "values": ["node-0"]}]}
     east["volume-0"]["spec"] = {"local": {}, "nodeAffinity": {"required": {"nodeSelectorTerms": [in_pool]}}}
@@ -182,6 +204,7 @@ def test_accepts_a_dedicated_node_and_a_csi_volume(east, pod, outages):
     pod["affinity"] = {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": node_selector("node-0")}}
     east["volume-0"]["spec"] = {"csi": {"driver": "ebs.csi.aws.com"}}
     east["node-0"]["metadata"]["labels"]["karpenter.sh/nodepool"] = "default"
+    east["node-1"]["spec"]["providerID"], east["volume-1"]["spec"] = "aws:///us-east-1a/i-1", east["volume-0"]["spec"]
     assert "the csi volume" in outages.dry_run()[1].text
 
 
