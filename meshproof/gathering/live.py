@@ -22,6 +22,7 @@ from meshproof.gathering.probe_denial import ProbeDenial, describe_denial
 from meshproof.gathering.repetition import MAX_REPETITIONS
 from meshproof.gathering.scheduler import reserve_network
 from meshproof.gathering.stop_condition import sample_first_pods
+from meshproof.gathering.timer_account import grant_timers
 from meshproof.gathering.unreachable import ClusterWatch, find_unreachable, responds
 from meshproof.kube.errors import ClusterUnreachable, ProbeError
 from meshproof.kube.objects import is_ready
@@ -405,6 +406,7 @@ class LiveSource:
             holder = deploy.run_label(run.id)
             lease = exclusive_disruption(fleet, holder, lambda: [cluster.region for cluster in read_unreachable(run)])
             self._lease.enter_context(lease)
+            grant_timers(fleet)
         elif regions := recorded_outages(fleet):
             self._leftovers.append(f"another run's outage (in {', '.join(regions)}); run `meshproof heal FILE`")
 

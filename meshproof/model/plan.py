@@ -903,7 +903,7 @@ class OutageSettings(Section):
         example="90s",
     )
     timer: Flag | None = setting(
-        "whether a Job restores what is scaled to zero if the runner is lost; default with attach", default=None
+        "whether a Job restores what is scaled to zero if the runner is lost; on except in a lab", default=None
     )
     cloud: CloudOutageSettings | None = setting("opts in to outages through the cloud's API", default=None)
     shared: tuple[SharedComponent, ...] | None = setting(

@@ -207,6 +207,19 @@ def _admission_values(fleet: Fleet, roles: Sequence[FeatureRole]) -> dict[str, o
     }
 
 
+def create_or_update(cluster: Cluster, objects: Sequence[KubeObject]) -> set[str]:
+    """Create or update `objects`, and return their API paths. Raises ApiError."""
+    paths = set()
+    for manifest in objects:
+        collection = _collection(manifest["kind"], manifest["metadata"].get("namespace"))
+        paths.add(path := f"{collection}/{manifest['metadata']['name']}")
+        with suppress_status(HTTPStatus.NOT_FOUND):
+            cluster.patch(path, manifest)
+            continue
+        cluster.create(collection, manifest)
+    return paths
+
+
 def apply(cluster: Cluster, installation: str, objects: Sequence[KubeObject]) -> list[str]:
     """Create or update `objects`, then delete the other objects of `installation`, except its Namespace.
 
@@ -218,14 +231,7 @@ def apply(cluster: Cluster, installation: str, objects: Sequence[KubeObject]) ->
     Raises:
         ApiError: a request failed.
     """
-    paths, deleted = set(), []
-    for manifest in objects:
-        collection = _collection(manifest["kind"], manifest["metadata"].get("namespace"))
-        paths.add(path := f"{collection}/{manifest['metadata']['name']}")
-        with suppress_status(HTTPStatus.NOT_FOUND):
-            cluster.patch(path, manifest)
-            continue
-        cluster.create(collection, manifest)
+    paths, deleted = create_or_update(cluster, objects), []
     for kind in (kind for kind in _COLLECTIONS if kind != "Namespace"):
         with suppress_status(HTTPStatus.NOT_FOUND):  # the cluster may be too old for admission policies
             for item in cluster.items(_collection(kind), labelSelector=f"{INSTALLATION}={installation}"):

@@ -102,9 +102,9 @@ class Environment(Plan, kw_only=True):
     def outage_timer(self) -> bool:
         """Whether a timer Job in the cluster ends an outage even if the runner is lost.
 
-        The value is `outages.timer`, by default true only for provider attach.
+        The value is `outages.timer`, by default true except in a lab, which is discarded rather than repaired.
         """
-        return isinstance(self.provider, AttachSettings) if self.outages.timer is None else self.outages.timer
+        return self.provider.kind != "lab" if self.outages.timer is None else self.outages.timer
 
     @property
     def shared_disruption(self) -> tuple[SharedComponent, ...]:

@@ -102,6 +102,7 @@ class LabProvider:
             full_mesh_limit=environment.probes.full_mesh_limit,
             vantage_points=LabAccess(lab).vantage_points(),
             database=access,
+            outage_timer=environment.outage_timer,
             outage_modes=frozenset(OutageMode) - (set() if restarts_cni else {OutageMode.ROUTING}),
         )
 
