@@ -4,13 +4,18 @@ from pathlib import Path
 
 import click
 
+from meshproof.kube.errors import ProbeError
+from meshproof.kube.redaction import redact
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.formatting import escape_controls
 from meshproof.model.suggestions import did_you_mean
 from meshproof.provision.errors import CompoundError
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.journal import journals, journals_of, known_environments, run_journals_of
 from meshproof.provision.outages.recovery import READY_TIMEOUT, Recovery
 from meshproof.provision.progress import NoProgress
+lazy from meshproof.gathering.abandoned import drop_abandoned_databases
+lazy from meshproof.probes.database.interface import DatabaseError
 lazy from meshproof.provision.environment.file import load_environment
 lazy from meshproof.provision.pipeline import Pipeline
 lazy from meshproof.provision.providers.attach import planned_fleet
@@ -21,10 +26,10 @@ lazy from meshproof.provision.providers.attach import planned_fleet
 @click.option("--list", "list_only", is_flag=True, help="Only list the environments with an outage in a local journal.")
 @click.option("--dry-run", is_flag=True, help="Print what would be rolled back, and change nothing.")
 def heal(name: str | None, list_only: bool, dry_run: bool) -> None:
-    """Undo the outages and delete the probe pods that a killed run left behind.
+    """Undo the outages, and delete the probe pods and the SQL database, that a killed run left behind.
 
     With the environment FILE, this works on any machine. With the NAME of an environment or lab, it reads only this
-    machine's journals. The exit code is 0 only if nothing is left and the pods are Ready.
+    machine's journals, and drops no database. The exit code is 0 only if nothing is left and the pods are Ready.
     """
     if list_only and name is not None:
         raise click.UsageError(f"--list reads only this machine's journals, and cannot examine {name}.")
@@ -41,6 +46,8 @@ def heal(name: str | None, list_only: bool, dry_run: bool) -> None:
     recovery = _recover(name, fleet, dry_run=dry_run)
     if recovery.errors:
         raise CompoundError(f"{name} may still have an outage", recovery.errors)
+    if fleet and fleet.database and {Capability.DATABASE, Capability.PROBE_PODS} <= fleet.effective_capabilities:
+        _drop_databases(fleet, dry_run=dry_run)
     if recovery.healed:
         click.echo(f"{name}: nothing was changed (dry run)" if dry_run else f"{name}: healed")
     else:
@@ -66,6 +73,19 @@ def _recover(name: str, fleet: Fleet | None, *, dry_run: bool) -> Recovery:
     if fleet and Capability.DATABASE_WORKLOAD in fleet.capabilities and not (dry_run or recovery.errors):
         recovery.require_database(fleet)
     return recovery
+
+
+def _drop_databases(fleet: Fleet, *, dry_run: bool) -> None:
+    """Drop the SQL databases of killed runs. This comes last, because it needs a database that has recovered."""
+    if dry_run:  # even a look needs probe pods
+        click.echo("would drop any temporary SQL database, unless a run still has probe pods")
+        return
+    try:
+        for line in drop_abandoned_databases(fleet):
+            click.echo(line)
+    except (DatabaseError, ProbeError, OSError) as error:  # this machine need not have a working SQL login
+        reason = escape_controls(redact(str(error)))
+        click.echo(f"warning: could not look for temporary SQL databases: {reason}", err=True)
 
 
 def _fleet_of(file: Path) -> Fleet:
