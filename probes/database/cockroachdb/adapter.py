@@ -38,7 +38,7 @@ from meshproof.model.fleet import DatabaseAccess, Fleet
 from meshproof.model.plan import Canary, DatabasePlan
 from meshproof.model.verdict import GapReason
 from meshproof.polling import poll
-from meshproof.probes.database import rows, temporary
+from meshproof.probes.database import endpoints, rows, temporary
 from meshproof.probes.database.canaries import run_canaries
 from meshproof.probes.database.cockroachdb import compatibility, console, load, rebalancing, statements
 from meshproof.probes.database.cockroachdb.console import ConsoleClient
@@ -123,6 +123,7 @@ class CockroachDB:
         self._dialer = dialer
         self._ddl_timeout = max(DDL_TIMEOUT, self._plan.query_timeout)
         self._console = ConsoleClient(fleet.database.ca_file, dialer, fleet.plan)
+        self._probe_sql_ports = partial(endpoints.probe_sql_ports, fleet, dialer, members)
         self._locator = NodeLocator(fleet.plan, self._console, members)
         self._health_sessions = ExitStack()
         self._health_queries: tuple[QueryFunction, QueryFunction] | None = None
@@ -297,6 +298,7 @@ class CockroachDB:
         status = statements.read_status(cluster, facts.nodes) if facts.nodes else statements.ClusterStatus((), None)
         counts, gaps = self._counts(cluster, verify=not read_all)
         facts = replace(facts, links=status.links, counts=status.complete(counts), gaps=(*facts.gaps, *gaps))
+        facts = replace(facts, sql_ports=self._probe_sql_ports())
         state = DatabaseState(self._mesh_plan, facts)
         # No gauge counts a range whose replicas are all on replaced nodes. None can move there, so one look suffices.
         dead = {node.name for node in facts.nodes if node.live is False}
@@ -490,6 +492,7 @@ class CockroachDB:
             ),
             gaps=tuple(gaps),
             read_at=read_at,
+            sql_ports=self._probe_sql_ports(),
         )
         return facts, offsets
 

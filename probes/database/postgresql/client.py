@@ -12,9 +12,10 @@ from meshproof.analysis.formation.refusals import deciding_code
 from meshproof.concurrency import map_concurrently
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import POSTGRESQL
+from meshproof.model.facts.database import SqlPort
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import Canary
-from meshproof.probes.database import temporary
+from meshproof.probes.database import endpoints, temporary
 from meshproof.probes.database.https import HttpsResponse, https_get
 from meshproof.probes.database.interface import (
     HOST_SHARE,
@@ -157,6 +158,10 @@ class PatroniClient:
         except (SessionError, OSError) as error:
             message = self._describe_error(region, host, error)
             raise SessionError(message, getattr(error, "code", ""), timed_out=is_timeout(error)) from error
+
+    def probe_sql_ports(self) -> tuple[SqlPort, ...]:
+        """Return whether each member's SQL port answers the clients of its region."""
+        return endpoints.probe_sql_ports(self.fleet, self._dialer, self.members)
 
     def _forward(self, source: str, target: str, host: str) -> tuple[str, int]:
         if not may_log_in(self.fleet, source, target):

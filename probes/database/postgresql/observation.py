@@ -73,6 +73,7 @@ def read_status(database: PatroniClient) -> DatabaseFacts:
     with ThreadPoolExecutor(thread_name_prefix="database") as pool:
         health = pool.submit(probe_health, database.request, with_api, (patroni.LIVENESS, patroni.READINESS))
         durability = pool.submit(lambda: _commits_synchronously(database, _read_strict_mode(database, gaps), gaps))
+        sql_ports = pool.submit(database.probe_sql_ports)
         answers = pool.map(partial(_probe_gateway, database), database.regions)
         statuses = _read_statuses(database)
         nodes, names = _nodes(database, statuses, gaps)
@@ -95,6 +96,7 @@ def read_status(database: PatroniClient) -> DatabaseFacts:
         pods=database.members.pods,
         gaps=tuple(gaps),
         read_at=read_at,
+        sql_ports=sql_ports.result(),
     )
 
 
@@ -132,6 +134,8 @@ def read_health(database: PatroniClient) -> DatabaseFacts:
     links = _links(nodes, _parse_statuses(replies) if replies else _read_statuses(database), names, gaps)
     health = tuple(_readiness(member, reply, settings) for member, reply in replies)
     facts = DatabaseFacts(POSTGRESQL, nodes=nodes, links=links, health=health, synchronous=settings.strict)
+    if all(node.live for node in nodes) and all(reply.status == HTTPStatus.OK for reply in health):
+        facts = replace(facts, sql_ports=database.probe_sql_ports())  # a dead member would delay it
     return replace(facts, pods=database.members.pods, gaps=tuple(gaps))
 
 

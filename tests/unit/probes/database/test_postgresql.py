@@ -9,6 +9,7 @@ import pytest
 
 from meshproof.model.facts import NodeRole
 from meshproof.model.fleet import Capability, ClusterHandle, DatabaseAccess, Fleet
+from meshproof.probes.database import endpoints
 from meshproof.probes.database.https import HttpsResponse
 from meshproof.probes.database.interface import DatabaseError, SessionError
 from meshproof.probes.database.members import MemberCache
@@ -75,7 +76,7 @@ def database(responses, pods=()):
     plan = aws_calico("unit").plan
     handles = tuple(ClusterHandle(region, "unused", region) for region in REGIONS)
     fleet = Fleet(plan, "test", handles, frozenset(Capability), database=DatabaseAccess("root", "ca.crt"))
-    adapter = PostgreSQL(fleet, None, MemberCache(plan, lambda _: pods))
+    adapter = PostgreSQL(fleet, Mock(last_error=lambda *_: "refused"), MemberCache(plan, lambda _: pods))
 
     def request(member, path):
         body = responses.get((member.name, path))
@@ -83,6 +84,21 @@ def database(responses, pods=()):
 
     adapter.request = request
     return adapter
+
+
+@pytest.fixture(autouse=True)
+def closed_sql_ports(monkeypatch):
+    """The regions whose member does not answer on its SQL port."""
+    regions = set()
+    monkeypatch.setattr(endpoints, "_answers_sql", lambda _, endpoint, __: regions.isdisjoint(endpoint[1].split(".")))
+    return regions
+
+
+def test_a_member_that_refuses_sql_is_a_fault(responses, closed_sql_ports):
+    closed_sql_ports.add(REGIONS[1])
+    adapter = database(responses)
+    assert adapter.unhealthy_reason() == f"{REGIONS[1]}/cockroachdb-0 is unavailable to SQL clients: refused"
+    assert adapter.is_degraded()
 
 
 def test_healthy_cluster(responses):

@@ -100,6 +100,7 @@ class NineNodes:
         self.page = lambda region, text: text
         patch.setattr(CockroachDB, "_session", lambda *_, **__: self._session())
         patch.setattr(console, "https_get", self._get)
+        patch.setattr("meshproof.probes.database.endpoints._answers_sql", lambda *_: True)
         patch.setattr(console, "map_concurrently", lambda function, items: [(item, function(item)) for item in items])
         patch.setattr(rebalancing, "REBALANCE_TIMEOUT", timedelta(0))
 

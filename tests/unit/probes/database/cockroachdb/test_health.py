@@ -75,6 +75,16 @@ def test_a_symptom_that_passes_is_not_reported(cluster, database, plan, gauge):
     assert unmet(plan, database.observe()) == {}
 
 
+def test_one_member_that_refuses_sql_behind_a_working_service(cluster, plan, servers, certificates):
+    del servers["cockroachdb-2.cockroachdb.us-west-1.svc.cluster.local", 26257]
+    with closing(adapter(plan, servers, certificates)) as database:
+        present = PresentState(DatabaseState(plan, database.observe()))
+        assert database.unhealthy_reason() == "us-west-1/cockroachdb-2 is unavailable to SQL clients"
+    assert present.summary.endswith("8 of 9 members accept SQL; us-west-1/cockroachdb-2 is unavailable to SQL clients")
+    assert "no loss is safe" in present.next_loss
+    assert not any(text.startswith("CREATE") for text in cluster.executed)
+
+
 def test_the_last_gauges_of_a_replaced_node_do_not_count(cluster, database):
     cluster.metrics_down = True
     cluster.nodes.append(Node(10, "us-east-1", cluster.tag, live=False, leaders=0, unavailable=5, unreachable={1}))
