@@ -20,6 +20,7 @@ UNDECIDED = 11
 """The exit code of a run that lacks facts, and has found no violation."""
 
 _LIVE_MEMBERS = re.compile(r"(\d+) of \d+ members (?:are|is) live")
+_SERVING_MEMBERS = re.compile(r"(\d+) of \d+ members (?:(?:are|is) known to )?accepts? SQL")
 _OPENS_PORTS = re.compile(r"delete-(\w*networkpolicies|daemonsets-(calico|cilium))|edit-")
 """The failures after which the lab may not enforce the planned policy for a new pod."""
 
@@ -182,7 +183,8 @@ def _answers(trial: Trial) -> Iterator[str]:
         if works[question] == untrue and not (is_limited and answers[question].answer is Answer.YES):  # "not covering"
             yield f"answers: {answers[question].title}: {answers[question].answer.label}"
     counts = sorted(health.members for health in measurements)
-    for text in (trial.report.database, *(answer.text for answer in answers.values())):
-        if (live := _LIVE_MEMBERS.search(text)) and not counts[0] <= int(live[1]) <= counts[-1]:
-            yield f"answers: {live[0]}, but the lab counts {counts[-1]}"
-            break
+    text = " ".join((trial.report.database, *(answer.text for answer in answers.values())))
+    # The lab asks over loopback, so it also counts a member that a policy hides from all clients.
+    for pattern, least in ((_LIVE_MEMBERS, counts[0]), (_SERVING_MEMBERS, 0)):
+        if wrong := [said[0] for said in pattern.finditer(text) if not least <= int(said[1]) <= counts[-1]]:
+            yield f"answers: {wrong[0]}, but the lab counts {counts[-1]}"

@@ -119,6 +119,7 @@ CASES = {
     "pods": (lambda trial: with_answer(trial, "pods", Answer.NO), "answers"),
     "members": (lambda trial: with_answer(trial, "survival", Answer.NO, "1 of 3 members are live"), "answers"),
     "the database's state": (lambda trial: with_report(trial, database="1 of 3 members is live"), "answers"),
+    "serving members": (lambda trial: with_report(trial, database="4 of 4 members accept SQL"), "answers"),
 }
 
 
