@@ -369,6 +369,7 @@ STANDARD_IN_3_8 = {
     *("collections", "contextlib", "importlib", "json", "marshal", "queue", "re", "signal", "socket"),
     *("base64", "ssl", "tempfile", "threading"),  # for handshakes
     "traceback",  # for bugs
+    "functools",  # for repeats; json loads it anyway
     "itertools",  # for port scans
     "ctypes",  # for setns
     *("bisect", "ipaddress"),  # for routing tables
