@@ -226,7 +226,7 @@ def _data(report: Report) -> dict[str, Any]:
             "blocking": [row.requirement.id for row in gate.blocking],
         },
         "waivers": gate.waiver_data,
-        "environment": _environment(report.environment, fleet, run.facts),
+        "environment": _environment(report.environment, fleet, run.facts, report.inventory),
         "counts": gate.results.counts,
         "areas": _areas(gate.results.rows),
         "requirements": [_row(row, report, (*_trace_files(row, traces), *plan)) for row in gate.results.rows],
@@ -267,7 +267,7 @@ def _original_run(manifest: Manifest | None) -> dict[str, str | None]:
     return {"run": manifest.run, "start": manifest.start.isoformat(timespec="seconds")}
 
 
-def _environment(name: str, fleet: Fleet | None, facts: Path) -> EnvironmentInfo:
+def _environment(name: str, fleet: Fleet | None, facts: Path, inventory: Inventory) -> EnvironmentInfo:
     if fleet is None:
         return EnvironmentInfo(name=name)
     plan = fleet.plan
@@ -285,6 +285,8 @@ def _environment(name: str, fleet: Fleet | None, facts: Path) -> EnvironmentInfo
         cni_versions={
             region: tuple(version for where, version in versions if where == region) for region, _ in versions
         },
+        probe_image=fleet.probe_image,
+        probe_image_digests=tuple(sorted({digest for _, _, digest in inventory.probe_images})),
         clusters=fleet.identities or tuple(ClusterIdentity(region.name) for region in plan.regions),
         stand_ins=dict(fleet.stand_ins),
     )

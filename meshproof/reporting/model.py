@@ -122,6 +122,8 @@ class EnvironmentInfo(_Model):
     cni_versions: dict[str, tuple[str, ...]] = Field(
         default={}, description="Versions of the CNI's components, by region."
     )
+    probe_image: str | None = Field(default=None, description="The value of probes.image.")
+    probe_image_digests: tuple[str, ...] = Field(default=(), description="The digests that the nodes ran for it.")
     clusters: tuple[ClusterIdentity, ...] = ()
     stand_ins: dict[str, str] = Field(default={}, description="The substitute for each component that a lab simulates.")
 

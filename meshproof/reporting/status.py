@@ -107,6 +107,7 @@ def header_fields(compliance: Compliance) -> dict[str, str]:
     """Return the fields of a report's header (run, clusters, gate) as unescaped values by label, in order."""
     run, environment = compliance.run, compliance.environment
     origin = f" (profile {environment.profile}, provider {environment.provider})" if environment.profile else ""
+    digests = ", ".join(environment.probe_image_digests)
     fields = {
         "Run": run.id,
         "Time": f"{run.start.isoformat()} to {run.end.isoformat()}",
@@ -119,6 +120,7 @@ def header_fields(compliance: Compliance) -> dict[str, str]:
         "CNI": environment.cni and _cni(environment),
         "Database": f"{environment.database or 'not queried'} {environment.database_version or ''}".strip(),
         **{f"Stand-in: {component}": substitute for component, substitute in environment.stand_ins.items()},
+        "Probe image": digests and f"{environment.probe_image} ({digests})",
         "Probe traffic": format_megabytes(run.probe_bytes),
         "Retried API requests and execs": run.instrument_retries,
         "Changed during the run": format_list(run.changes, limit=20) if run.changes else None,

@@ -89,8 +89,23 @@ def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
             for region in clusters.regions
             if plan.database is None and any(map(runs_cockroachdb, objects[region, "pods"]))
         ),
+        probe_images=_probe_images(probe_set, {region: objects[region, "pods"] for region in clusters.regions}),
     )
     return restrict_inventory(inventory, plan, unobserved)
+
+
+def _probe_images(probe_set: ProbeSet, pods: Mapping[str, Sequence[KubeObject]]) -> tuple[tuple[str, str, str], ...]:
+    """Return (region, node, digest) for the probe pods' containers. Runtimes differ in what precedes the digest."""
+    nodes = {(pod.region, pod.namespace, pod.name): pod.node for pod in probe_set.pods}
+    images = {
+        (region, node, container["imageID"].rpartition("@")[2].rpartition("/")[2])
+        for region, items in pods.items()
+        for item in items
+        if (node := nodes.get((region, *_pod_key(item))))
+        for container in item.get("status", {}).get("containerStatuses") or ()
+        if container.get("imageID") and container.get("name") == item["spec"]["containers"][0]["name"]
+    }
+    return tuple(sorted(images))
 
 
 def _pod_key(pod: KubeObject) -> tuple[str, str]:

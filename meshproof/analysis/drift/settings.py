@@ -73,10 +73,12 @@ class Context:
 
 
 def inventory_settings(facts: Inventory, _context: Context) -> Settings:
-    """Yield (key, value) with each node's address and readiness, for the comparison of two runs."""
+    """Yield (key, value) with each node's address, readiness and probe image, for the comparison of two runs."""
     for node in (*facts.nodes, *(excluded.node for excluded in facts.excluded_nodes if excluded.problem)):
         state = f"Ready at {node.internal_ip}" if node.ready else DOWN
         yield Key(Category.NODES, "nodes", node.region, "", f"node {node.name}"), state
+    for region, name, digest in facts.probe_images:
+        yield Key(Category.VERSIONS, "probe_images", region, name, "probe image", optional=True), digest
 
 
 def routing_settings(facts: Routing, context: Context) -> Settings:

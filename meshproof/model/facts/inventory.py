@@ -152,6 +152,8 @@ class Inventory(FactFamily):
     """For each node that works but has no probe pod, the known reason, with a `next_check`."""
     undeclared_database: tuple[str, ...] = ()
     """The regions in which CockroachDB runs, if the environment file has no `database` section."""
+    probe_images: tuple[tuple[str, str, str], ...] = ()
+    """(region, node, digest) of the image that the run's probe pods ran there, from their `imageID`."""
 
     @property
     def unlisted_regions(self) -> set[str]:
