@@ -99,8 +99,10 @@ requirements:
       met: >-
         Every ClusterIP lies in `regions[].service_cidr`, and that of `kube-system/kube-dns` equals
         `regions[].dns_address`. If there is no such Service, another one in `dns.namespace` has that address.
-      violated: A ClusterIP lies outside the service CIDR, or kube-dns is missing or has another address.
-      inconclusive: A cluster's nodes, pods or Services could not be listed, or it has no Service with a ClusterIP.
+      violated: A ClusterIP lies outside the service CIDR, or kube-dns has another address, or only its pods exist.
+      inconclusive: >-
+        A cluster's nodes, pods or Services could not be listed, or it has no Service with a ClusterIP. Or it has
+        neither a DNS Service nor DNS pods, which does not fail the default gate if NET-DNS-012 is met.
     next_check: Compare `regions[].service_cidr` and `dns_address` in the environment file with the cluster's Services.
     remedy: >-
       Check `regions[].service_cidr` and `dns_address` in the environment file. If the file is correct, check the API

@@ -263,14 +263,15 @@ requirements:
         `dns.external_name`. Every node repeats the former 96 times from 16 source ports, and two nodes 24 times to
         each DNS pod, without retransmission. After a failure, a second sample is taken. The samples alternate between
         A, A with EDNS, and AAAA. Each Ready DNS pod is also asked over TCP, and for a new headless Service of the probe
-        pods.
+        pods. Reads the resolv.conf of that pod, and of a probe pod on each node of the database.
       met: >-
         The local name resolves into `regions[].service_cidr`, and the external name has an A record. An unset
         `dns.external_name` produces a remark.
       violated: >-
         A name does not resolve, or the local name resolves outside the service CIDR; or both samples of a node or DNS
         pod have failures, together significantly more than twice `budgets.loss`, while other queries succeed; or a DNS
-        pod resolves the local name, but not the new one after `budgets.convergence`, or not over TCP while another does.
+        pod resolves the local name, but not the new one after `budgets.convergence`, or not over TCP while another
+        does; or a pod's first nameserver is not `regions[].node_local_dns` or, without that key, `dns_address`.
       inconclusive: A probe or its control failed, the Service could not be created, or a node sent no query.
     next_check: Check `kubernetes` and `forward` in the root server block, and the egress of the DNS pods.
     remedy: >-

@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import timedelta
 from ipaddress import IPv4Address
 
-from meshproof import ClusterRef, ObjectRef, PathRef, RegionRef, Subject, requirement
+from meshproof import ClusterRef, NodeRef, ObjectRef, PathRef, RegionRef, Subject, requirement
 from meshproof.analysis.dns.forwarding import server_corefiles, untested_without_zones
 from meshproof.analysis.dns.zones import DEFINITIVE_RCODES, describe_dns_response, headless_name, zone_of
 from meshproof.analysis.formation.members import database_of
@@ -14,6 +14,7 @@ from meshproof.analysis.reachability.localization import check_samples, describe
 from meshproof.analysis.reachability.propagation import describe_propagation, stale_followers, undecided_followers
 from meshproof.analysis.underlay.nodes import confirmed_public_addresses
 from meshproof.model.advice import Fix, FixKind, NextCheck
+from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import (
     DatabasePodDns,
     DatabaseService,
@@ -72,7 +73,7 @@ _NO_RESPONSE = (ProbeOutcome.DROPPED.value, ProbeOutcome.REFUSED.value, ProbeOut
 def test_database_names_resolve(plan: Plan, dns: Dns) -> Verdict:
     """Verify the records of the database's pods and Services in every cluster (NET-DNS-006)."""
     unlisted = _listing_gaps(dns)
-    responses = _database_responses(dns, unlisted)
+    responses = _database_responses(plan, dns, unlisted)
     violations = _check_records(plan, dns, responses)
     violations += _missing_public_services(plan, dns, responses)
     delays, unconfirmed = _check_lookup_delays(plan, dns)
@@ -89,20 +90,35 @@ def test_database_names_resolve(plan: Plan, dns: Dns) -> Verdict:
             *_missing_queries(plan, dns, QueryPurpose.DATABASE_MEMBERS),
             *_failed_queries(dns, *DATABASE_NAMES, QueryPurpose.IPV6, QueryPurpose.SEARCH),
             *unconfirmed,
+            *_ipv6_only_gaps(dns),
         ],
         remarks=_truncation_remarks(dns),
         reference_gaps=unlisted if plan.uses_clusterset else (),  # its records list the pods of all regions
     )
 
 
-def _database_responses(dns: Dns, unlisted: Iterable[Finding]) -> list[DnsResponse]:
+def _database_responses(plan: Plan, dns: Dns, unlisted: Iterable[Finding]) -> list[DnsResponse]:
     """Return the DNS responses for the database's names, except for names in the regions that `unlisted` is about.
 
     `unlisted` has the findings for clusters whose pods and Services could not be listed.
     """
     unknown = {place.region for gap in unlisted for place in locate(gap.subject).places}
     responses = (response for purpose in DATABASE_NAMES for response in _record_responses(dns, purpose))
-    return [response for response in responses if response.region not in unknown]
+    ipv6_only = {(service.region, service.name) for service in dns.services if service.ipv6_only}
+
+    def has_a_records(response: DnsResponse) -> bool:
+        is_public = response.purpose is QueryPurpose.DATABASE_PUBLIC
+        name_in = database_of(plan).public_service_in if is_public else database_of(plan).service_in
+        return response.code != "NOERROR" or (response.region, name_in(response.region)) not in ipv6_only
+
+    return [response for response in responses if response.region not in unknown and has_a_records(response)]
+
+
+def _ipv6_only_gaps(dns: Dns) -> Iterator[Finding]:
+    for service in dns.services:
+        if service.ipv6_only:
+            subject = f"Service {service.namespace}/{service.name} of " + RegionRef(service.region)
+            yield Finding(subject, "A records to compare", "it has only IPv6 records, whose addresses are not compared")
 
 
 def _missing_public_services(plan: Plan, dns: Dns, responses: Iterable[DnsResponse]) -> Iterator[Finding]:
@@ -275,12 +291,17 @@ def test_short_names_resolve_inside_database_pods(plan: Plan, dns: Dns) -> Verdi
     if any(member.spec for member in dns.members):
         return _check_pod_specs(plan, dns)
     addresses = {database_of(plan).join_name(member.region, member.pod): member.address for member in dns.members}
-    found = Findings(gaps=_member_gaps(dns))
+    ipv6_only = {service.region for service in dns.services if service.ipv6_only and service.headless}
+    without_a_records = {
+        database_of(plan).join_name(member.region, member.pod) for member in dns.members if member.region in ipv6_only
+    }
+    found = Findings(gaps=[*_member_gaps(dns), *(_ipv6_only_gaps(dns) if ipv6_only else ())])
     are_all_listed = not _listing_gaps(dns)
     for member in dns.members:
         subject = f"pod {member.namespace}/{member.pod} of " + RegionRef(member.region)
         found.add(_check_fqdn(plan, subject, member))
         known = tuple((name, address) for name, address in member.short_names if are_all_listed or name in addresses)
+        known = tuple(lookup for lookup in known if lookup[0] not in without_a_records)
         found.add(_check_short_names(subject, replace(member, short_names=known), addresses))
         found.remarks += _ndots_remarks(subject, member)
     return conclude(
@@ -519,6 +540,7 @@ def test_local_and_external_names_resolve(plan: Plan, dns: Dns) -> Verdict:
     remarks += untested
     local = list(_local_responses(dns, QueryPurpose.LOCAL, ProbeProtocol.UDP))
     external = list(_local_responses(dns, QueryPurpose.EXTERNAL, ProbeProtocol.UDP))
+    violations += _unplanned_nameservers(plan, dns)
     violations += _wrong_local_answers(plan, local)
     violations += _unresolved_external_names(external)
     external_gaps = _missing_queries(plan, dns, QueryPurpose.EXTERNAL, remote=False) if plan.dns.external_name else []
@@ -533,13 +555,33 @@ def test_local_and_external_names_resolve(plan: Plan, dns: Dns) -> Verdict:
         + describe_propagation(propagation, "DNS pods"),
         violations=violations,
         gaps=[
-            *gap_findings(dns.gaps, "responses", "samples", "propagation"),
+            *gap_findings(dns.gaps, "responses", "samples", "propagation", "nameservers"),
             *undecided_followers(propagation),
             *_missing_queries(plan, dns, QueryPurpose.LOCAL, remote=False),
             *external_gaps,
         ],
         remarks=remarks if plan.dns.external_name else (*remarks, remark),
     )
+
+
+def _unplanned_nameservers(plan: Plan, dns: Dns) -> Iterator[Finding]:
+    """Report the nodes whose pods query another resolver than the one that the run queries and judges policy by.
+
+    An IPv6 nameserver is left out: the file has the IPv4 address of the same dual-stack Service.
+    """
+    for (region, nameserver), nodes in grouped(((region, ip), node) for region, node, ip in dns.nameservers).items():
+        planned = plan.region(region).resolver
+        if parse_ipv4(nameserver) not in (planned, None):
+            yield Finding(
+                "pods on " + format_list(NodeRef(region, node) for node in nodes),
+                f"the nameserver {planned}",
+                f"resolv.conf has the nameserver {nameserver}, but the environment file has {planned}",
+                concerns_file=True,
+                advice=NextCheck(
+                    "Compare the kubelets' `clusterDNS` with `regions[].dns_address`. A resolver on the node, such as "
+                    "NodeLocal DNSCache, belongs in `regions[].node_local_dns`."
+                ),
+            )
 
 
 def _servers_without_tcp(dns: Dns) -> Iterator[Finding]:

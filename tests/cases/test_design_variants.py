@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from meshproof.analysis.policy import model
-from meshproof.analysis.policy.cluster_dns import dns_pods
+from meshproof.analysis.policy.cluster_dns import dns_servers
 from meshproof.model import facts
 from meshproof.model.plan import DatabasePlan, Encapsulation
 from meshproof.suites.routing.test_ip_pools import test_tunnels_are_accepted_from_remote_nodes_only
@@ -87,12 +87,12 @@ def test_kube_dns_with_equal_service_cidrs(result, outcome):
     assert judge("NET-POD-008", plan, SimpleNamespace(paths=facts.Paths(probes, ())))[0] == outcome
 
 
-@pytest.mark.parametrize(
-    ("namespace", "port", "found"), [("kube-system", 53, True), ("kube-system", 443, False), ("shop", 53, False)]
-)
-def test_policy_model_finds_dns_pods_by_their_service(namespace, port, found):
-    pod = model.Endpoint("dns", model.EndpointKind.POD, address("10.0.0.1"), "r1", namespace, labels={"app": "coredns"})
-    backends = ((pod.address, model.Protocol.UDP, port),)
-    service = model.Service("r1", namespace, "coredns", backends, {"kubernetes.io/cluster-service": "true"}, pod.labels)
+@pytest.mark.parametrize(("host", "found"), [(0, True), (1, False)])
+def test_policy_model_finds_dns_pods_by_their_service(host, found):
+    plan = healthy_world().plan
+    region, labels = plan.regions[0], {"app": "coredns"}
+    pod = model.Endpoint("dns", model.EndpointKind.POD, address("10.0.0.1"), region.name, "dns", labels=labels)
+    service = model.Service(region.name, "dns", "coredns", selector=labels, address=region.dns_address + host)
     world = model.PolicySnapshot(model.Engine.CALICO, (pod,), (), services=(service,))
-    assert dns_pods(world, "kube-system") == ({"r1": pod} if found else {})
+    servers = dns_servers(plan, world, region.name)
+    assert (servers and servers.pods) == ((pod,) if found else None)

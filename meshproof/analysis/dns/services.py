@@ -8,6 +8,7 @@ from meshproof.model.advice import Kubectl, NextCheck
 from meshproof.model.facts import Dns
 from meshproof.model.facts.dns import DnsService, DnsServicePort
 from meshproof.model.formatting import format_list
+from meshproof.model.layer import Layer
 from meshproof.model.plan import Plan
 from meshproof.model.subjects import ClusterRef
 from meshproof.model.verdict import Finding, Setting
@@ -87,6 +88,7 @@ def _fault(service: DnsService, path: str, effect: str, observed: str) -> Findin
         "to send queries to the DNS servers",
         observed,
         setting=service_setting(service, path, effect),
+        layer=Layer.AVAILABILITY,
         controls=_CONTROLS,
         advice=NextCheck(
             f"Compare `{path}` of the Service with its manifest, and with the labels and ports of the DNS pods.",

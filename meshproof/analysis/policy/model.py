@@ -109,6 +109,7 @@ class Endpoint:
         ports: (name, protocol, number) of each container port.
         other_networks: networks of the pod to which policy does not apply.
         audited: Cilium only logs the traffic that it would deny.
+        nameservers, cache_addresses: as in `PolicyEndpoint`.
     """
 
     name: str
@@ -123,6 +124,8 @@ class Endpoint:
     ipv6_address: IPv6Address | None = None
     other_networks: tuple[str, ...] = ()
     audited: bool = False
+    nameservers: tuple[IPv4Address, ...] = ()
+    cache_addresses: tuple[IPv4Address, ...] = ()
 
     @property
     def addresses(self) -> tuple[IpAddress, ...]:
@@ -217,6 +220,7 @@ class Service:
 
     Attributes:
         backends: (address, protocol, port) of each backend, ready or not.
+        address, ports: as in `PolicyService`.
     """
 
     cluster: str
@@ -225,6 +229,8 @@ class Service:
     backends: tuple[tuple[IPv4Address, Protocol, int], ...] = ()
     labels: Mapping[str, str] = field(default_factory=dict)
     selector: Mapping[str, str] | None = None
+    address: IPv4Address | None = None
+    ports: tuple[tuple[str, int, str], ...] = ()
 
 
 @dataclass(frozen=True)

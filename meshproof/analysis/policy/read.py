@@ -11,7 +11,7 @@ from ipaddress import IPv4Address, ip_address
 from itertools import chain
 from typing import Any
 
-from meshproof.analysis.policy.cluster_dns import DNS_LABEL, DNS_PORT
+from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.policy.model import (
     TIERED_KINDS,
     CidrGroup,
@@ -304,13 +304,12 @@ def _network_set(resource: ApiObject) -> NetworkSet:
 def _services(policies: Policies) -> Iterator[Service]:
     """Yield the Services that policy evaluation needs, with their backends.
 
-    These are all Services of a cluster in which a rule refers to a Service, and the DNS Services for `dns_labels`.
+    These are all Services of a cluster in which a rule refers to a Service, and those with the port of DNS.
     """
     regions = {policy.region for policy in policies.objects if any(key in policy.document for key in SERVICE_KEYS)}
     pods = grouped(((pod.region, pod.namespace), pod) for pod in policies.endpoints)
     for service in policies.services:
-        serves_dns = any(port == DNS_PORT for _, port, _ in service.ports)
-        if service.region in regions or (serves_dns and service.selector and DNS_LABEL not in service.selector):
+        if service.region in regions or any(port == DNS_PORT for _, port, _ in service.ports):
             yield Service(
                 service.region,
                 service.namespace,
@@ -318,6 +317,8 @@ def _services(policies: Policies) -> Iterator[Service]:
                 tuple(service_backends(service, pods[service.region, service.namespace])),
                 dict(service.labels),
                 None if service.selector is None else dict(service.selector),
+                service.address,
+                service.ports,
             )
 
 
@@ -376,6 +377,8 @@ def _endpoint(pod: PolicyEndpoint, address: IPv4Address, policies: Policies) -> 
         ipv6_address=pod.ipv6_address,
         other_networks=pod.other_networks,
         audited=(pod.region, address) in policies.audited,
+        nameservers=pod.nameservers,
+        cache_addresses=pod.cache_addresses,
     )
 
 

@@ -1,7 +1,7 @@
 """Read the DNS Service, its configuration and the domain under which other clusters resolve a cluster's names."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from meshproof.analysis.dns.coredns import trace_query, zone_forwards
 from meshproof.analysis.dns.forwarding import kube_dns_corefile, load_configuration
@@ -9,17 +9,17 @@ from meshproof.analysis.parsers.corefile import Corefile, normalize_dns_name
 from meshproof.cli.draft.database import start_flag
 from meshproof.cli.draft.document import assumed, estimated, observed
 from meshproof.cli.draft.survey import Survey
-from meshproof.kube.database import controller_of
+from meshproof.kube.database import controller_of, service_selects
 from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.logs import ignore_errors
 from meshproof.model.plan import CLOUD_DNS, CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, DnsPlan
 from meshproof.probes.observers.dns.discovery import (
     ClusterDns,
+    cache_addresses,
     find_cluster_dns,
     find_node_cache,
     kube_dns_domain,
     read_configuration,
-    server_flag,
 )
 
 
@@ -27,7 +27,10 @@ def read_dns(survey: Survey) -> None:
     """Store a cluster's DNS settings, DNS addresses and Corefile in the survey. Raises ProbeError."""
     servers = find_cluster_dns(survey.cluster)
     if servers.address is None:
-        raise ProbeError("no Service is marked as cluster DNS; set dns_address and dns.namespace")
+        raise ProbeError(
+            "no Service is marked as cluster DNS; if the nameserver in a pod's /etc/resolv.conf is not the tenth "
+            "address of the service CIDR, set dns_address to it, or node_local_dns if it is outside that CIDR"
+        )
     source = f"Service {servers.namespace}/{servers.service}"
     survey.region["dns_address"] = observed(str(servers.address), source)
     survey.dns["namespace"] = observed(servers.namespace, source)
@@ -36,8 +39,8 @@ def read_dns(survey: Survey) -> None:
             survey.dns["deployment"] = observed(name.rpartition("-")[0], "the owner of the DNS pods")
     cache = find_node_cache(survey.pods)
     # A cache that also listens on the ClusterIP is transparent to pods.
-    if cache and str(servers.address) not in (addresses := server_flag(cache, "localip").split(",")):
-        survey.region["node_local_dns"] = observed(addresses[0], "NodeLocal DNSCache's -localip")
+    if cache and (addresses := cache_addresses(cache)) and servers.address not in addresses:
+        survey.region["node_local_dns"] = observed(str(addresses[0]), "NodeLocal DNSCache's -localip")
     volumes = (volume for pod in (*servers.pods, cache) if pod for volume in pod["spec"].get("volumes") or ())
     mounted = {volume["configMap"]["name"] for volume in volumes if "configMap" in volume}
     if mounted - set(DnsPlan.config_maps):
@@ -84,6 +87,17 @@ def relate_dns(surveys: Sequence[Survey]) -> None:
             survey.cni["services_routed"] = observed(True, "DNS servers forward to remote ClusterIPs")
         if len(surveys) > 1 and _lacks_forwarding(survey):
             survey.notes.append("its DNS forwards no zone to another cluster; a database across clusters needs that")
+        survey.notes += _ipv6_only_services(survey)
+
+
+def _ipv6_only_services(survey: Survey) -> Iterator[str]:
+    for service in survey.services:
+        is_of_database = any(service_selects(service, pod) for pod in survey.members)
+        if is_of_database and service["spec"].get("ipFamilies") == ["IPv6"]:
+            yield (
+                f"the Service {service['metadata']['name']} has only IPv6 records; runs compare A records, "
+                "so NET-DNS-006 will be inconclusive for its names"
+            )
 
 
 def _joined_domains(survey: Survey) -> list[str]:

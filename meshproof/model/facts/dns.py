@@ -113,6 +113,7 @@ class DatabaseService:
         publish_not_ready: `spec.publishNotReadyAddresses`.
         address: the ClusterIP, None if headless.
         ports: (name, number) pairs.
+        ipv6_only: its names have no A records.
     """
 
     region: str
@@ -122,6 +123,7 @@ class DatabaseService:
     publish_not_ready: bool
     address: IPv4Address | None = None
     ports: tuple[tuple[str, int], ...] = ()
+    ipv6_only: bool = False
 
 
 class QueryPurpose(str, Enum):
@@ -288,3 +290,5 @@ class Dns(FactFamily):
     """(region, NAMESPACE/NAME) of the ConfigMaps that a DNS pod requires, and that do not exist."""
 
     dns_services: tuple[DnsService, ...] = ()
+    nameservers: tuple[tuple[str, str, str], ...] = ()
+    """(region, node, first nameserver) of the probe pods whose resolv.conf was read."""

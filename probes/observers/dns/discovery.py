@@ -12,7 +12,7 @@ from meshproof.kube.database import service_selects
 from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.kube.objects import is_ready
 from meshproof.kube.pods import has_terminated
-from meshproof.model.cidr import cluster_ipv4
+from meshproof.model.cidr import cluster_ipv4, parse_ipv4
 from meshproof.model.facts import DnsConfiguration
 from meshproof.model.facts.dns import DnsService, DnsServicePort
 from meshproof.model.plan import CLUSTER_DOMAIN, DnsPlan
@@ -177,6 +177,18 @@ def find_node_cache(pods: Iterable[KubeObject]) -> KubeObject | None:
     """Return a pod of NodeLocal DNSCache, if there is one. Its flag `localip` lists its addresses."""
     present = (pod for pod in pods if not (has_terminated(pod) or pod["metadata"].get("deletionTimestamp")))
     return next((pod for pod in present if server_flag(pod, "localip") and server_flag(pod, "conf")), None)
+
+
+def cache_addresses(pod: KubeObject) -> tuple[IPv4Address, ...]:
+    """Return the addresses at which a pod of NodeLocal DNSCache answers; () for any other pod."""
+    return tuple(filter(None, map(parse_ipv4, server_flag(pod, "localip").split(","))))
+
+
+def own_nameservers(pod: KubeObject) -> tuple[IPv4Address, ...]:
+    """Return the nameservers that a pod has instead of the cluster's. Under other policies, they come after it."""
+    spec = pod["spec"]
+    listed = (spec.get("dnsConfig") or {}).get("nameservers") or ()
+    return tuple(filter(None, map(parse_ipv4, listed))) if spec.get("dnsPolicy") == "None" else ()
 
 
 def server_container(pod: KubeObject) -> KubeObject:

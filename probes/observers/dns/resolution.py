@@ -3,6 +3,7 @@
 Lookups in database pods use `hostname` and `getent`, because database images contain no Python for the agent.
 """
 
+import re
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -70,7 +71,7 @@ from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.service_samples import ServicePath, sample_services
 from meshproof.probes.observers.underlay.nodes import public_nodes
 from meshproof.probes.runtime import ops
-from meshproof.probes.runtime.agent_client import run_operation
+from meshproof.probes.runtime.agent_client import run_operation, run_without_control
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope, database_exec_rules
@@ -153,6 +154,7 @@ class DnsObjects:
     owners: tuple[AddressOwner, ...] = ()
     missing_config_maps: tuple[tuple[str, str], ...] = ()
     dns_services: tuple[DnsService, ...] = ()
+    database_nodes: frozenset[str] = frozenset()
 
     @property
     def active_servers(self) -> list[DnsServer]:
@@ -194,18 +196,21 @@ def observe_dns(clusters: Clusters, probe_set: ProbeSet) -> Dns:
         Gap(region, "samples of DNS queries", "not attempted: the DNS Service has no Ready pod", ("samples",))
         for region in sorted(unserved)
     )
-    with ThreadPoolExecutor(max_workers=5, thread_name_prefix="dns") as pool:
+    with ThreadPoolExecutor(max_workers=6, thread_name_prefix="dns") as pool:
         namespace_task = pool.submit(_find_namespaces, clusters, by_region)
         outside_task = pool.submit(_query_from_internet, clusters, by_region)
         member_task = pool.submit(_resolve_in_database_pods, clusters, members)
         sample_task = pool.submit(sample_services, clusters, pods, paths)
         name_task = pool.submit(_follow_new_names, clusters, probe_set, by_region)
+        nameserver_task = pool.submit(_read_nameservers, clusters, probe_set, by_region)
         responses, query_gaps = _query_from_pods(clusters, probe_set, by_region)
         namespaces, namespace_gaps = namespace_task.result()
         outside, outside_gaps = outside_task.result()
         resolved, member_gaps = member_task.result()
         samples, sample_gaps = sample_task.result()
         propagation, name_gaps = name_task.result()
+        nameservers, nameserver_gaps = nameserver_task.result()
+    gaps += nameserver_gaps
     listed = {address for response in responses for address in response.addresses}
     owners = (owner for objects in by_region.values() for owner in objects.owners)
     sample_gaps += (replace(gap, parts=("samples",)) for gap in probe_set.gaps)
@@ -220,6 +225,7 @@ def observe_dns(clusters: Clusters, probe_set: ProbeSet) -> Dns:
         owners=tuple(owner for owner in owners if owner.address in listed),
         gaps=(*gaps, *query_gaps, *namespace_gaps, *outside_gaps, *member_gaps, *sample_gaps, *name_gaps),
         down=down,
+        nameservers=nameservers,
     )
 
 
@@ -298,6 +304,9 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
             for pod, log in zip(servers, logs, strict=True)
         ),
         dns_services=dns_services,
+        database_nodes=frozenset(
+            pod["spec"].get("nodeName", "") for pod in pods if is_member(pod, database, cluster.region)
+        ),
         frontends=tuple(read_frontends(dns_services, nodes, dns.port)),
         services=tuple(
             read_service(cluster.region, service)
@@ -378,7 +387,7 @@ def _read_configurations(
         reason = "the configuration of Cloud DNS cannot be read"
         return None, None, [Gap(region.name, "DNS servers", reason, ("configurations", "servers", "frontends"))]
     if not dns.address and not dns.pods:
-        reason = f"no Service at {region.dns_address} selects pods; DNS servers outside the cluster are not supported"
+        reason = f"no Service at {region.dns_address} selects pods, so the resolver's configuration cannot be read"
         return None, None, [Gap(region.name, "DNS servers", reason, ("configurations", "servers", "frontends"))]
     if region.node_local_dns and not cache:
         raise ProbeError(f"node_local_dns is {region.node_local_dns}, but no pod runs NodeLocal DNSCache")
@@ -463,7 +472,29 @@ def read_service(region: str, service: KubeObject) -> DatabaseService:
         publish_not_ready=bool(spec.get("publishNotReadyAddresses")),
         address=cluster_ipv4(spec),
         ports=tuple((port.get("name", ""), port["port"]) for port in spec.get("ports") or []),
+        ipv6_only=spec.get("ipFamilies") == ["IPv6"],
     )
+
+
+def _read_nameservers(
+    clusters: Clusters, probe_set: ProbeSet, by_region: Mapping[str, DnsObjects]
+) -> tuple[tuple[tuple[str, str, str], ...], list[Gap]]:
+    """Read the nameserver that kubelets give to pods: on each region's first node, and on the database's nodes."""
+    pods = first_on_each_node(probe_set)
+    nodes = {pod.node_key for pod in {pod.region: pod for pod in reversed(pods)}.values()}
+    nodes |= {(region, node) for region, objects in by_region.items() for node in objects.database_nodes}
+
+    def read(cluster: Cluster, pod: ProbePod) -> str:
+        return run_without_control(cluster, pod, ops.resolve(names=[]))["configuration"]
+
+    found: list[tuple[str, str, str]] = []
+    gaps: list[Gap] = []
+    for pod, text in clusters.each([pod for pod in pods if pod.node_key in nodes], lambda pod: pod.region, read):
+        if isinstance(text, ProbeError):
+            gaps.append(Gap.of(pod.region, f"resolv.conf of {pod.name}", text, ("nameservers",)))
+        elif line := re.search(r"^nameserver\s+(\S+)", text, re.MULTILINE):
+            found.append((pod.region, pod.node, line[1]))
+    return tuple(found), gaps
 
 
 def _query_from_pods(

@@ -83,7 +83,7 @@ def discover_endpoints(clusters: Clusters, probe_set: ProbeSet) -> Endpoints:
         ipv6 += [region] if has_ipv6 else []
     endpoints += [
         FlowEndpoint(
-            Participant(region.name, PeerKind.DNS, "cluster DNS", region.dns_address),
+            Participant(region.name, PeerKind.DNS, "cluster DNS", region.resolver),
             identity=region.api_service_name,
         )
         for region in plan.regions

@@ -244,7 +244,7 @@ class FlowMatrix:
         """Yield the flows from a database pod to DNS, the egress host and the API server."""
         for server in self.select(PeerKind.DNS):
             local = server.region == source.region
-            if local or self.services_routed:
+            if local or (self.services_routed and not server.participant.address.is_link_local):
                 for kind in ("dns-udp", "dns-tcp"):
                     controls = () if local else self._egress_controls(source, server, kind, DNS_PORT)
                     yield source.flow_to(server, kind, DNS_PORT, must_pass=local, controls=controls)

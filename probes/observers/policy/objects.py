@@ -33,6 +33,7 @@ from meshproof.model.facts import (
 from meshproof.model.fleet import Capability
 from meshproof.model.plan import Cni, Plan
 from meshproof.probes.observers.cilium.api import cilium_objects, config_map
+from meshproof.probes.observers.dns.discovery import cache_addresses, own_nameservers
 from meshproof.probes.observers.inventory import TERMINAL_PHASES
 from meshproof.probes.observers.observer import Phase, merge_facts, merge_parts, observer
 from meshproof.probes.observers.policy.kinds import (
@@ -183,6 +184,8 @@ def _read_endpoints(cluster: Cluster, plan: Plan, pods: list[KubeObject]) -> Ite
             ipv6_address=ipv6_of(pod),
             database_controller=owner.get("kind", "") if is_member(pod, database, cluster.region) else "",
             non_member=pod in non_members,
+            nameservers=own_nameservers(pod),
+            cache_addresses=cache_addresses(pod),
             other_networks=_other_networks(metadata.get("annotations") or {}),
         )
 

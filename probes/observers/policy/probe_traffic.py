@@ -15,7 +15,7 @@ from meshproof.analysis.formation.connections import client_ports, may_connect
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.calico.cluster_view import ClusterView
 from meshproof.analysis.policy.calico.rules import DEFAULT_TIER
-from meshproof.analysis.policy.cluster_dns import DNS_PORT, dns_pods
+from meshproof.analysis.policy.cluster_dns import DNS_PROTOCOLS, dns_servers, resolver_at
 from meshproof.analysis.policy.conformance.observed import database_pods, format_protocol_port
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.analysis.policy.decide import Evaluator
@@ -49,7 +49,6 @@ from meshproof.probes.runtime.rbac import INSTALLATION
 from meshproof.probes.runtime.workloads import client_namespace, client_role, namespace_of_test_pod
 
 _Port = tuple[Protocol, int]
-_DNS_PORTS = ((Protocol.UDP, DNS_PORT), (Protocol.TCP, DNS_PORT))
 
 
 @dataclass(frozen=True)
@@ -310,8 +309,13 @@ class _Sample:
         members = {pod.address for pod in database_pods(plan, policies)} if plan.database else set()
         database = {pod.cluster: pod for pod in snapshot.endpoints if pod.address in members}
         self._database = {name: replace(pod, name="database pods") for name, pod in database.items()}
-        dns = dns_pods(snapshot, plan.dns.namespace)
-        self._dns = {name: replace(pod, name="cluster DNS") for name, pod in dns.items()}
+        self._dns: dict[str, Endpoint] = {}
+        self._dns_ports: dict[str, list[_Port]] = {}
+        for name in regions:
+            if (servers := dns_servers(plan, snapshot, name)) and servers.pods:
+                self._dns[name] = replace(servers.pods[0], name="cluster DNS")
+                self._dns_ports[name] = list(servers.ports.items())
+        self._resolvers = {each.name: resolver_at(plan, snapshot, each.name, each.resolver) for each in plan.regions}
         self._endpoints += (*self._nodes, *self._database.values(), *self._dns.values())
 
     def evaluator(self, snapshot: PolicySnapshot) -> Evaluator:
@@ -384,12 +388,16 @@ class _Sample:
 
     def _dns_needs(self, region: str, current: Evaluator) -> Iterator[_Need]:
         probe = self._probes[region]
-        yield from _egress(probe, self._dns.values(), _DNS_PORTS)
+        for name, server in self._dns.items():
+            yield from _egress(probe, [server], self._dns_ports[name])
+        if (resolver := self._resolvers[region]).backends is None:
+            host = Endpoint("the resolver", EndpointKind.EXTERNAL, resolver.address)
+            yield from _egress(probe, [host], [(kind, resolver.port(kind)) for kind in DNS_PROTOCOLS], essential=False)
         if region not in self._dns or region not in self._database:
             return
-        server = self._dns[region]
-        yield from _egress(self._clients[region], [server], _DNS_PORTS[:1], essential=False)  # it may query a cache
-        for port in _DNS_PORTS:
+        server, ports = self._dns[region], self._dns_ports[region]
+        yield from _egress(self._clients[region], [server], ports[:1], essential=False)  # it may query a cache
+        for port in ports:
             # A server that refuses the database too is a finding about DNS.
             if current.decide_direction(Flow(self._database[region], server, *port), Direction.INGRESS).allowed:
                 yield _Need(Flow(probe, server, *port), Direction.INGRESS)

@@ -238,7 +238,8 @@ def test_a_rule_for_the_node_local_cache_suffices():
     mesh = Mesh(CILIUM).edit(lambda spec: spec["egress"][0].update(toEndpoints=None, toCIDR=["169.254.20.10/32"]))
     assert mesh.failed() == {DNS}
     cache_address = IPv4Address("169.254.20.10")
-    mesh.declare(regions=tuple(replace(region, node_local_dns=cache_address) for region in mesh.fleet.plan.regions))
+    *others, edited = mesh.fleet.plan.regions
+    mesh.declare(regions=(*others, replace(edited, node_local_dns=cache_address)))
     assert mesh.failed() == set()
 
 

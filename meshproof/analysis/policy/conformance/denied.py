@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
+from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.policy.conformance import deciders
 from meshproof.analysis.policy.conformance.observed import (
     FlowResult,
@@ -63,7 +64,8 @@ def _probed_case(probe: ObservedFlow) -> tuple[str, str, str, int, int]:
 
 def _case(connection: DeniedConnection) -> tuple[str, str, str, int, int]:
     flow = connection.denial.flow
-    return connection.source.region, connection.target.region, flow.protocol.value, flow.port, flow.family
+    port = DNS_PORT if connection.target.kind is PeerKind.DNS else flow.port  # a probe has the port before DNAT
+    return connection.source.region, connection.target.region, flow.protocol.value, port, flow.family
 
 
 def denial_findings(denied: Sequence[DeniedConnection], required: RequiredConnections) -> list[Finding]:
@@ -95,13 +97,15 @@ def _finding(group: list[DeniedConnection], required: RequiredConnections, *, is
     )
     ports = format_list(format_protocol_port(kind.protocol, kind.port) for kind in traffic)
     setting = _setting(first, ports, required)
+    # It may be the Service's target port that is wrong, and not the policy.
+    is_translated = first.target.kind is PeerKind.DNS and any(kind.port != DNS_PORT for kind in traffic)
     return Finding(
         Subject(_subject(first), _subject(first), *traffic),
         f"{ports} to be allowed",
         f"{ports}: {describe_denial(first)}",
         layer=Layer.POLICY,
-        setting=replace(setting, is_root=is_root) if setting else None,
-        symptom_of=_IDENTITIES,
+        setting=replace(setting, is_root=is_root and not is_translated) if setting else None,
+        symptom_of="NET-DNS-004" if is_translated else _IDENTITIES,
     )
 
 

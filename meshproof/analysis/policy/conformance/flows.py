@@ -375,7 +375,12 @@ def _is_refused(flow: ObservedFlow) -> bool:
 
 def _with_blocking_cause(finding: Finding, flow: ObservedFlow, predictor: PolicyPredictor) -> Finding:
     if predictor.denies(flow):
-        return replace(finding, layer=Layer.POLICY, setting=predictor.denying_setting(flow))
+        setting = predictor.denying_setting(flow)
+        if port := predictor.translated_dns_port(flow):  # that port may be wrong, and not the policy
+            observed = f"{finding.observed}; the Service translates the port to {port}"
+            finding = replace(finding, observed=observed, symptom_of="NET-DNS-004")
+            setting = replace(setting, is_root=False) if setting else None
+        return replace(finding, layer=Layer.POLICY, setting=setting)
     if _is_refused(flow):
         return replace(
             finding,

@@ -14,7 +14,7 @@ from typing import Any
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.calico.evaluation import SPECIAL_PORTS
-from meshproof.analysis.policy.cluster_dns import dns_pods
+from meshproof.analysis.policy.cluster_dns import DNS_PORT, DNS_PROTOCOLS, Resolver, dns_servers, resolver_at
 from meshproof.analysis.policy.conformance import deciders
 from meshproof.analysis.policy.conformance.observed import (
     FlowResult,
@@ -136,7 +136,26 @@ class PolicyPredictor:
     @cached_property
     def _dns(self) -> dict[str, Endpoint]:
         """A pod of each cluster's DNS."""
-        return dns_pods(self._snapshot, self.plan.dns.namespace)
+        servers = {region.name: dns_servers(self.plan, self._snapshot, region.name) for region in self.plan.regions}
+        return {region: found.pods[0] for region, found in servers.items() if found and found.pods}
+
+    def translated_dns_port(self, flow: ObservedFlow) -> int | None:
+        """Return the port that policy sees of a DNS query, if the Service translates it; otherwise None."""
+        ports = (port for _, port in self._dns_targets(flow, self._endpoint(flow.source)))
+        return next((port for port in ports if port != DNS_PORT), None)
+
+    def _dns_targets(self, flow: ObservedFlow, source: Endpoint) -> list[tuple[Endpoint, int]]:
+        """Return each (endpoint, port) that a DNS query may reach after DNAT; [] for other flows, or if unknown."""
+        target, protocol = flow.target, Protocol(flow.trial.protocol)
+        if target.kind is not PeerKind.DNS or flow.trial.port != DNS_PORT or protocol not in DNS_PROTOCOLS:
+            return []
+        if target.region == flow.source.region:
+            resolver = resolver_at(self.plan, self._snapshot, target.region, target.address)
+        else:  # a cache serves only its own node
+            resolver = Resolver(target.address, dns_servers(self.plan, self._snapshot, target.region))
+        if resolver.backends and not resolver.on_node:
+            return resolver.targets(source, protocol)[:1]
+        return resolver.targets(source, protocol)
 
     @cached_property
     def _unread(self) -> frozenset[str]:
@@ -240,7 +259,7 @@ class PolicyPredictor:
             protocol, icmp_type = Protocol.ICMPV6, _ICMPV6_ECHO
         decisions = [
             evaluator.decide(Flow(source, target, protocol, port, icmp_type=icmp_type, family=family))
-            for target, port in self._backends(flow.target, flow.trial.port)
+            for target, port in self._dns_targets(flow, source) or self._backends(flow.target, flow.trial.port)
         ]
         agreed = len({decision.allowed for decision in decisions}) == 1 and not any(
             decision.unresolved for decision in decisions

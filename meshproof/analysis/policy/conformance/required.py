@@ -11,16 +11,16 @@ from ipaddress import IPv4Address
 from itertools import product
 
 from meshproof.analysis.formation.members import database_of
-from meshproof.analysis.policy.cluster_dns import DNS_PORT, dns_caches, dns_labels
+from meshproof.analysis.policy.cluster_dns import DNS_PROTOCOLS, Resolver, resolver_of
 from meshproof.analysis.policy.conformance.observed import database_pods, intent_of
 from meshproof.analysis.policy.conformance.predicted import with_probes_listed
 from meshproof.analysis.policy.denial import Denial, DenialFinder
 from meshproof.analysis.policy.dns_rules import for_queries
-from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Engine, Flow, PolicySnapshot, Protocol
+from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, PolicySnapshot, Protocol
 from meshproof.analysis.policy.read import service_backends, snapshot_of
 from meshproof.analysis.policy.selectors.syntax import Equal
 from meshproof.analysis.policy.undeclared import flows
-from meshproof.analysis.policy.undeclared.search import NODE_LOCAL_DNS, external_hosts
+from meshproof.analysis.policy.undeclared.search import external_hosts
 from meshproof.analysis.scope import is_probe
 from meshproof.model.cache import cached_on_facts
 from meshproof.model.facts import Participant, PeerKind, Policies, PolicyEndpoint, PolicyService
@@ -30,6 +30,7 @@ from meshproof.model.plan import CLIENT, DATABASE, ExternalFlow, Plan, PolicyRol
 from meshproof.model.subjects import RegionRef
 
 _ANY_HOST = IPv4Address("192.0.2.1")
+_BOTH_ENDS = (Direction.EGRESS, Direction.INGRESS)
 
 
 @dataclass(frozen=True)
@@ -117,17 +118,16 @@ class RequiredConnections:
         yield from self._denied_external(Direction.INGRESS)
 
     def denied_to_dns(self) -> Iterator[DeniedConnection]:
-        """Yield the denied DNS queries of database pods that can reach none of their cluster's resolvers."""
+        """Yield the denied DNS queries that database pods send to their resolver."""
         for region in self._regions:
             yield from list(self._denied_queries(region)) or self._refused_queries(region)
 
     def _denied_queries(self, region: str, qualifier: str = "") -> Iterator[DeniedConnection]:
-        for protocol, source in product((Protocol.UDP, Protocol.TCP), self.database(region)):
-            resolvers = self._resolvers(source.endpoints[0])
-            target = Peers("DNS of " + RegionRef(region) + qualifier, PeerKind.DNS, resolvers, region)
-            denials = [self._dns_denial(source, target, port, protocol) for port in self._dns_ports(region, protocol)]
-            if denials[0] and all(denials):
-                yield DeniedConnection(source, target, denials[0])
+        for protocol, source in product(DNS_PROTOCOLS, self.database(region)):
+            (pod,) = source.endpoints
+            if denial := self._dns_denial(pod, resolver_of(self.plan, self.snapshot, pod), protocol):
+                target = Peers("DNS of " + RegionRef(region) + qualifier, PeerKind.DNS, (denial.flow.target,), region)
+                yield DeniedConnection(source, target, denial)
 
     def _refused_queries(self, region: str) -> Iterator[DeniedConnection]:
         """Yield the DNS queries of a region's database pods for other database pods that Cilium's DNS rules refuse."""
@@ -284,38 +284,16 @@ class RequiredConnections:
                     backends.setdefault(target_port, []).extend(self._endpoints([pod]))
         return backends
 
-    def _dns_denial(self, source: Peers, resolvers: Peers, port: int, protocol: Protocol) -> Denial | None:
-        """Return the denial if policy denies DNS queries to all `resolvers`; otherwise None.
+    def _dns_denial(self, pod: Endpoint, resolver: Resolver, protocol: Protocol) -> Denial | None:
+        """Return the denial if policy denies a pod's queries to its resolver; otherwise None.
 
-        If the resolvers are not known, as with Cloud DNS, the queries must be denied to every possible peer.
+        If the pods behind the resolver's Service are not known, the queries must be denied to every possible peer.
         """
-        if resolvers.endpoints:
-            return self.denial(source, resolvers, port, protocol)
-        example = Flow(source.endpoints[0], _host(self.plan.region(source.region).dns_address), protocol, port)
+        if targets := resolver.targets(pod, protocol):
+            denials = [self._finder.find(Flow(pod, peer, protocol, port), _BOTH_ENDS) for peer, port in targets]
+            return denials[0] if all(denials) else None
+        example = Flow(pod, _host(resolver.address), protocol, resolver.port(protocol))
         return self._finder.find_for_all(flows.ALL_FLOWS, example, Direction.EGRESS)
-
-    def _dns_ports(self, region: str, protocol: Protocol) -> list[int]:
-        """Return port 53 and the target ports of a region's DNS Service, which differ on OpenShift."""
-        ports = {DNS_PORT}
-        for service in self._policies.services:
-            if (service.region, service.address) == (region, self.plan.region(region).dns_address):
-                ports.update(self._backends(service, protocol, DNS_PORT))
-        return sorted(ports)
-
-    def _resolvers(self, pod: Endpoint) -> tuple[Endpoint, ...]:
-        """Return the endpoints that policy may see as the target of a pod's DNS queries; none without a server."""
-        region, namespace = self.plan.region(pod.cluster), self.plan.dns.namespace
-        labels = dns_labels(self.snapshot, region.name, namespace).items()
-        local = (endpoint for endpoint in self.snapshot.endpoints if endpoint.cluster == region.name)
-        servers = [server for server in local if labels <= server.labels.items()]
-        caches = dns_caches(self.snapshot, region.name, namespace).values()
-        if caches or region.node_local_dns:
-            address = region.node_local_dns or NODE_LOCAL_DNS
-            own_node = Endpoint(pod.node, EndpointKind.NODE, address, region.name, node=pod.node)
-            return *servers, *caches, _host(address), _host(region.dns_address), own_node
-        if servers and self.snapshot.engine is Engine.KUBERNETES:  # the API leaves open whether DNAT comes first
-            return *servers, _host(region.dns_address)
-        return tuple(servers)
 
     def _build_clients(self, region: str) -> Iterator[Endpoint]:
         role = next((role for role in self._intent.roles if role.name == CLIENT), None)

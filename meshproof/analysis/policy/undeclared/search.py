@@ -1,13 +1,20 @@
 """Find the rules that allow flows which `policy.allow` does not declare, and choose probes that confirm them."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.additive import PORT_PROTOCOLS
-from meshproof.analysis.policy.cluster_dns import DNS_PORT, dns_caches, dns_labels
+from meshproof.analysis.policy.cluster_dns import (
+    DNS_LABEL,
+    DNS_PORT,
+    DNS_PROTOCOLS,
+    dns_cache,
+    dns_servers,
+    resolver_at,
+)
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.identity import Identities, same_node
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, PolicySnapshot, Protocol
@@ -39,8 +46,8 @@ _UNKNOWNS = {
     TIE: "another policy has the same `order`, and Calico's releases break ties differently",
 }
 
-NODE_LOCAL_DNS = IPv4Address("169.254.20.10")
-"""The customary address of NodeLocal DNSCache."""
+_NODE_LOCAL_DNS = IPv4Address("169.254.20.10")
+"""The customary address of NodeLocal DNSCache, which policies allow in advance."""
 
 _NAMED_PORT = Has(flows.PORT_NAME[PORT])
 """The flows that need a future pod to name a port. It could name any, so only existing peers are evaluated."""
@@ -196,7 +203,7 @@ def intended_flows(
     names = {region.name: Identities(snapshot).cluster_name(region.name) for region in plan.regions}
     clusters: dict[str, Selector] = {region: Equal(flows.CLUSTER, name) for region, name in names.items()}
     clusters[""] = NotIn(flows.CLUSTER, frozenset(names.values()))
-    implied = _own_node(snapshot, pod) if direction is Direction.INGRESS else _dns(plan, snapshot, pod.cluster)
+    implied = _own_node(snapshot, pod) if direction is Direction.INGRESS else _dns(plan, snapshot, pod)
     external = (
         all_of(any_of(*external_hosts(flow)), with_protocol(Protocol.TCP), among(PORT, flow.ports))
         for flow in intent.external_flows(pod.cluster, ingress=direction is Direction.INGRESS)
@@ -250,20 +257,27 @@ def _own_node(snapshot: PolicySnapshot, pod: Endpoint) -> Selector:
     )
 
 
-def _dns(plan: Plan, snapshot: PolicySnapshot, cluster: str) -> Selector:
-    region = plan.region(cluster)
-    addresses = region.dns_address, region.node_local_dns or NODE_LOCAL_DNS
-    caches = dns_caches(snapshot, cluster, plan.dns.namespace)
-    on_node = region.node_local_dns or any(pod.kind is EndpointKind.HOST_POD for pod in caches.values())
-    servers = any_of(
-        with_labels(dns_labels(snapshot, cluster, plan.dns.namespace)),
-        *(with_labels({key: value}) for key, value in caches),
-        among(ADDRESS, addresses),
-        Equal(flows.KIND, flows.HOST) if on_node else flows.NO_FLOWS,
+def _dns(plan: Plan, snapshot: PolicySnapshot, pod: Endpoint) -> Selector:
+    """Return the flows to a pod's resolvers, and to the cluster's DNS servers and cache, even if it uses others."""
+    region, cache = plan.region(pod.cluster), dns_cache(plan, snapshot, pod.cluster)
+    addresses = dict.fromkeys((*pod.nameservers, region.resolver, region.dns_address))
+    resolvers = [resolver_at(plan, snapshot, pod.cluster, address) for address in addresses]
+    bound = (address for each in (cache.pods if cache else ()) for address in each.cache_addresses)
+    untranslated = any_of(
+        among(ADDRESS, (*addresses, *bound, _NODE_LOCAL_DNS)),
+        Equal(flows.KIND, flows.HOST) if any(resolver.on_node for resolver in resolvers) else flows.NO_FLOWS,
+        with_labels(dict([DNS_LABEL])) if dns_servers(plan, snapshot, pod.cluster) is None else flows.NO_FLOWS,
     )
-    return all_of(
-        servers, any_of(all_of(with_protocol(Protocol.UDP, Protocol.TCP), among(PORT, [DNS_PORT])), _NAMED_PORT)
-    )
+    allowed = [all_of(untranslated, _queries(dict.fromkeys(DNS_PROTOCOLS, DNS_PORT)))]
+    for pods in (dns_servers(plan, snapshot, pod.cluster), cache, *(resolver.backends for resolver in resolvers)):
+        if pods:
+            allowed.append(all_of(with_labels(pods.labels), _queries(pods.ports)))
+    return any_of(*dict.fromkeys(allowed))
+
+
+def _queries(ports: Mapping[Protocol, int]) -> Selector:
+    by_protocol = (all_of(with_protocol(kind), among(PORT, {DNS_PORT, port})) for kind, port in ports.items())
+    return any_of(*by_protocol, _NAMED_PORT)
 
 
 def choose_probe_flow(

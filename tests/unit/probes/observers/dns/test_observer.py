@@ -165,8 +165,11 @@ def test_servers_that_are_down_are_asked_once_and_not_sampled(make_mesh, monkeyp
     monkeypatch.setattr(resolution, "send_queries", send)
     monkeypatch.setattr(resolution, "sample_services", lambda _mesh, _pods, paths: (tuple(paths), []))
     monkeypatch.setattr(resolution, "follow_in_regions", lambda *_: ([], []))
+    resolv_conf = "# nameserver 192.0.2.1\nsearch cluster.local\nnameserver 169.254.20.10\nnameserver 172.20.0.10\n"
+    monkeypatch.setattr(resolution, "run_without_control", lambda *_: {"names": [], "configuration": resolv_conf})
     probe = ProbePod(region.name, region.nodes[0].name, "meshproof", "probe", False, IPv4Address("10.10.0.9"))
     dns = resolution.observe_dns(make_mesh(api), ProbeSet("run", "meshproof", "", (probe,)))
+    assert dns.nameservers == ((region.name, probe.node, "169.254.20.10"),)
     assert {bool(response.repetition) for response in dns.responses if not response.direct} == {ready}
     assert (bool(dns.samples), bool(dns.gaps_naming("samples"))) == (ready, not ready)
 
