@@ -10,7 +10,7 @@ questions:
   routes:
     title: Route exchange
     essential:
-      NET-ROUTE-008: "{nodes} have routes to remote pods"
+      NET-ROUTE-008: "{routed_nodes} routes to remote pods"
       NET-ROUTE-006: The {regions} clusters are connected to exchange routes
       NET-ROUTE-005: The routing agents within each cluster are healthy
       NET-ROUTE-019: The agents know the nodes of {other_clusters}
@@ -25,8 +25,8 @@ questions:
   pods:
     title: Pod reachability
     essential:
-      NET-POD-002: "{nodes} reach remote pods"
-      NET-POD-006: Pods reach each other within each of the {regions} clusters
+      NET-POD-002: "Probe pods on {nodes} reach remote pods"
+      NET-POD-006: Probe pods reach each other within each of the {regions} clusters
     related: [NET-POD, NET-UNDR-010]
     refuted_by:
       NET-POD-002: Some remote pods do not answer
@@ -43,8 +43,8 @@ questions:
       NET-MTU-001: "{size_fits} the {paths}"
       NET-MTU-002: The probed paths between the clusters handle large packets
       NET-MTU-003: Bulk transfers between the {regions} clusters arrive unchanged
-      NET-MTU-004: Pod traffic between the clusters is in the planned tunnel
-      NET-MTU-006: "{all_clusters} are set to the planned encapsulation"
+      NET-MTU-004: Probe traffic between the clusters is in the {tunnel}
+      NET-MTU-006: The settings of {clusters} have the planned encapsulation
     related: [NET-MTU]
     refuted_by:
       NET-MTU-001: Full-size packets exceed the path MTU
@@ -58,8 +58,8 @@ questions:
   dns:
     title: Cross-cluster DNS
     essential:
-      NET-DNS-006: "{all_clusters} resolve every database pod"
-      NET-DNS-005: Each cluster reaches the DNS servers of {other_clusters}
+      NET-DNS-006: "Probe pods in {clusters} resolve every database pod"
+      NET-DNS-005: Probe pods reach the DNS servers of {other_clusters}
     related: [NET-DNS, NET-POL-009]
     refuted_by:
       NET-DNS-006: A database name does not resolve correctly
@@ -92,10 +92,10 @@ questions:
   ports:
     title: Only {ports}
     essential:
-      NET-POL-011: Database pods accept only declared sources and ports
-      NET-POL-007: Database pods accept only the declared ports from each other
-      NET-POL-005: Database pods reach each other on the declared ports
-      NET-POL-012: The declared clients reach the database
+      NET-POL-011: Policies and probes show no undeclared source or port
+      NET-POL-007: "{senders} reach the database only on the declared ports"
+      NET-POL-005: "{senders} reach the database on the declared ports"
+      NET-POL-012: Probes from the declared client roles reach the database
     related: [NET-POL]
     refuted_by:
       NET-POL-011: An undeclared source or port is allowed

@@ -1,7 +1,7 @@
 """The answers to the catalogue's questions, derived from the verdicts (docs/reference/answers.md). No I/O."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Self
 
 from meshproof.analysis.diagnosis.partition import cross_region_probes
@@ -31,6 +31,7 @@ from meshproof.reporting.places import (
 MAX_TITLE_PORTS = 3
 SURVIVAL = "survival"
 BETWEEN_CLUSTERS = "NET-POD-002"
+NAMES = "NET-DNS-006"
 NODES = "NET-ADDR-013"
 PLACEMENT = "DB-SURV-012"
 
@@ -49,6 +50,7 @@ class Measured:
         full_scan: whether every database pod that was scanned for ingress was scanned on all its TCP ports.
         enters_pods: whether policy was probed from the database's own pods, and not only from test pods.
         pairs: whether the TCP and UDP probes between the pods of two regions passed, as distinct values.
+        restart_limits: a clause that names what pods and nodes need to return, and the run could not see.
     """
 
     nodes: int = 0
@@ -57,6 +59,7 @@ class Measured:
     full_scan: bool = False
     enters_pods: bool = False
     pairs: Mapping[RegionPair, Collection[bool]] = field(default_factory=dict, compare=False)
+    restart_limits: str = ""
 
     @classmethod
     def of(cls, inventory: Inventory, matrix: ReachabilityMatrix, mtu: Mtu, enforcement: Enforcement) -> Self:
@@ -117,7 +120,9 @@ def answer_questions(
     evidence = {} if access is None else _describe_evidence(results, plan, access, measured)
     if database and not _is_incident(results, database, after_outages=bool(outages), has_failed=bool(blocking)):
         database = None
-    run = _Run(results, plan, evidence, stand_ins, outages, measured, database, file, whole_run, bool(blocking))
+    run = _Run(
+        results, plan, access or (), evidence, stand_ins, outages, measured, database, file, whole_run, bool(blocking)
+    )
     return tuple(_answer(_Basis.of(question, results, blocking), run) for question in results.questions)
 
 
@@ -152,6 +157,7 @@ class _Run:
 
     results: RunResults
     plan: Plan
+    access: Collection[Capability]
     evidence: Mapping[str, str]
     stand_ins: Collection[str]
     outages: Sequence[OutageEntry]
@@ -302,6 +308,9 @@ def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
         step = step if basis.waived and not basis.undecided else ""  # an incident is no time to test an outage
     elif run.has_failed and basis.stated:
         sentence = _with_limits(sentence, basis, run)
+    is_hopeful = basis.question.name == SURVIVAL and basis.stated in basis.met and not run.database
+    if is_hopeful and run.measured.restart_limits:
+        sentence += f"; {run.measured.restart_limits}"
     return AnswerEntry(
         question=basis.question.name,
         title=basis.question.title.replace("{ports}", _declared_ports(run.plan)),
@@ -433,7 +442,10 @@ def _violation_sentence(row: RequirementResult, basis: _Basis, run: _Run) -> str
     regions = [region.name for region in run.plan.regions]
     if identifier == BETWEEN_CLUSTERS and (partition := describe_partition(regions, run.measured.pairs)):
         return partition
-    where = describe_locations(located.location for located in findings)
+    locations = [located.location for located in findings]
+    if identifier == NAMES:  # a subject has the name's region first, but the fault shows in the region that asks
+        locations = [replace(location, places=location.places[-1:]) for location in locations]
+    where = describe_locations(locations)
     return f"{sentence}, {where}" if where else sentence
 
 
@@ -441,8 +453,7 @@ def _sentence_for_the_rest(template: str, places: Sequence[Place], run: _Run) ->
     regions = sum(Place(region.name) not in places for region in run.plan.regions)
     if regions < 2:
         return f"No fault was found in what could be checked without {name_places(places)}"
-    fields = _sentence_fields(run, regions) | {"nodes": "The checked nodes"}
-    return _apart_from(places, template.format_map(fields))
+    return _apart_from(places, template.format_map(_sentence_fields(run, regions, "the checked nodes")))
 
 
 def _apart_from(places: Sequence[Place], sentence: str) -> str:
@@ -450,24 +461,33 @@ def _apart_from(places: Sequence[Place], sentence: str) -> str:
     return f"Apart from {name_places(places)} (unverified), {_lower_first(sentence)}"
 
 
-def _sentence_fields(run: _Run, regions: int) -> dict[str, str]:
-    """Return the values for the placeholders in the catalogue's answer sentences, for this number of regions."""
+def _sentence_fields(run: _Run, regions: int, nodes: str = "") -> dict[str, str]:
+    """Return the values for the placeholders in the catalogue's answer sentences, for this number of regions.
+
+    A sentence's subject is what was observed, because a failed run shows no note on the evidence.
+    """
     met = {row.requirement.id for row in run.results.with_outcome(Outcome.MET)}
-    size = run.measured.packet_size
+    size, nodes = run.measured.packet_size, nodes or _describe_nodes(run.measured)
+    tunnel = "planned tunnel" if Capability.PACKET_CAPTURE in run.access else "inferred tunnel"
     return {
         "regions": str(regions),
-        "all_clusters": "Both clusters" if regions == 2 else f"All {regions} clusters",
+        "clusters": "both clusters" if regions == 2 else f"all {regions} clusters",
         "other_clusters": _describe_other_clusters(regions - 1),
-        "nodes": _describe_nodes(run.measured),
-        "size_fits": f"Packets of {size} bytes fit" if size else "The pods' MTU fits",
-        "paths": _describe_paths(run.measured, is_tunnel_verified="NET-MTU-004" in met),
+        "nodes": nodes,
+        "routed_nodes": f"The kernels of {nodes} have"
+        if reads_kernel_routes(run.access)
+        else f"Probes from {nodes} find",
+        "senders": "Database pods" if run.measured.enters_pods else "Test pods",
+        "size_fits": f"Probe packets of {size} bytes fit" if size else "The probe pods' MTU fits",
+        "tunnel": tunnel,
+        "paths": _describe_paths(run.measured, tunnel if "NET-MTU-004" in met else ""),
     }
 
 
-def _describe_paths(measured: Measured, *, is_tunnel_verified: bool) -> str:
+def _describe_paths(measured: Measured, verified_tunnel: str) -> str:
     working = [any(results) for results in measured.pairs.values()]
     if all(working):
-        return "planned tunnel" if is_tunnel_verified else "paths between clusters"
+        return verified_tunnel or "paths between clusters"
     return "working paths" if any(working) else "planned paths"
 
 
@@ -480,15 +500,15 @@ def _describe_other_clusters(count: int) -> str:
 
 
 def _describe_nodes(measured: Measured) -> str:
-    """Return the phrase for the probed nodes in an answer, such as "The 8 probed nodes of 12".
+    """Return the phrase for the probed nodes in an answer, such as "the 8 checked nodes of 12".
 
-    It is "All 12 nodes" only if none was excluded, absent or left out of a sample.
+    It is "all 12 nodes" only if none was excluded, absent or left out of a sample.
     """
     if not 0 < measured.probed_nodes <= measured.nodes:
-        return "The checked nodes"
+        return "the checked nodes"
     if measured.probed_nodes < measured.nodes:
-        return f"The {measured.probed_nodes} probed nodes of {measured.nodes}"
-    return f"All {measured.nodes} nodes"
+        return f"the {measured.probed_nodes} checked nodes of {measured.nodes}"
+    return f"all {measured.nodes} nodes"
 
 
 def _describe_downtime(outages: Sequence[OutageEntry]) -> str:

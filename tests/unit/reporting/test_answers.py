@@ -65,13 +65,21 @@ def test_yes_has_the_sentence_of_the_first_essential_requirement_and_no_step():
     found = answer_questions(results(), plan, measured=Measured(nodes=6, probed_nodes=6, packet_size=1480))
     assert {(answer.answer, answer.step, answer.unmet) for answer in found} == {(Answer.YES, "", ())}
     assert [answer.text for answer in found] == [
-        "All 6 nodes have routes to remote pods",
-        "All 6 nodes reach remote pods",
-        "Packets of 1480 bytes fit the planned tunnel",
-        "All 3 clusters resolve every database pod",
+        "Probes from all 6 nodes find routes to remote pods",
+        "Probe pods on all 6 nodes reach remote pods",
+        "Probe packets of 1480 bytes fit the inferred tunnel",
+        "Probe pods in all 3 clusters resolve every database pod",
         "Service resumed in time after a region's loss",
-        "Database pods accept only declared sources and ports",
+        "Policies and probes show no undeclared source or port",
     ]
+
+
+def test_a_sentence_claims_the_kernel_and_the_tunnel_only_with_access_to_them():
+    found = answer_questions(results(), PLAN, access=frozenset(Capability), measured=Measured(6, 6, 1480))
+    assert (found[0].figure, found[2].figure) == (
+        "The kernels of all 6 nodes have routes to remote pods",
+        "Probe packets of 1480 bytes fit the planned tunnel",
+    )
 
 
 def test_a_sentence_is_that_of_a_requirement_which_is_met():
@@ -114,15 +122,15 @@ def test_the_mtu_is_claimed_for_working_paths_only_if_there_are_some(reverse, pa
 
 def test_the_tunnel_is_claimed_only_if_it_was_verified():
     found = answer("mtu", row("NET-MTU-004", Outcome.INCONCLUSIVE))
-    assert found.text == "The pods' MTU fits the paths between clusters (NET-MTU-004 is inconclusive)"
+    assert found.text == "The probe pods' MTU fits the paths between clusters (NET-MTU-004 is inconclusive)"
 
 
 @pytest.mark.parametrize(
     ("nodes", "probed", "regions", "expected"),
     [
-        (4, 4, 2, "All 4 nodes reach remote pods"),
-        (7, 6, 3, "The 6 probed nodes of 7 reach remote pods"),
-        (0, 0, 4, "The checked nodes reach remote pods"),
+        (4, 4, 2, "Probe pods on all 4 nodes reach remote pods"),
+        (7, 6, 3, "Probe pods on the 6 checked nodes of 7 reach remote pods"),
+        (0, 0, 4, "Probe pods on the checked nodes reach remote pods"),
     ],
 )
 def test_a_sentence_counts_only_what_was_probed(nodes, probed, regions, expected):
@@ -289,7 +297,7 @@ def test_every_report_leads_with_what_is_broken_the_database_and_the_answers(tmp
 def test_a_sentence_counts_the_other_clusters(regions, others):
     plan = replace(PLAN, regions=(PLAN.regions * 2)[:regions])
     dns = answer_questions(results(row("NET-DNS-006", Outcome.NOT_TESTED)), plan)[3]
-    assert dns.figure.startswith(f"Each cluster reaches the DNS servers of {others}")
+    assert dns.figure.startswith(f"Probe pods reach the DNS servers of {others}")
 
 
 def test_no_answer_asks_for_more_access_while_a_violation_fails_the_run():
@@ -327,17 +335,21 @@ def test_an_answer_says_what_it_rests_on(name, access, untested, evidence):
 @pytest.mark.parametrize(
     ("name", "changed", "start"),
     [
-        ("dns", [], "All 3 clusters"),
-        ("dns", [row("NET-DNS-005", Outcome.INCONCLUSIVE)], "Some tests had no result, but all 3 clusters"),
-        ("dns", [row("NET-DNS-005", Outcome.NOT_TESTED)], "Some tests did not run, but all 3 clusters"),
-        ("dns", [row("NET-DNS-001", Outcome.VIOLATED)], "A related test failed, but all 3 clusters"),
+        ("dns", [], "Probe pods in all 3 clusters"),
+        (
+            "dns",
+            [row("NET-DNS-005", Outcome.INCONCLUSIVE)],
+            "Some tests had no result, but probe pods in all 3 clusters",
+        ),
+        ("dns", [row("NET-DNS-005", Outcome.NOT_TESTED)], "Some tests did not run, but probe pods in all 3 clusters"),
+        ("dns", [row("NET-DNS-001", Outcome.VIOLATED)], "A related test failed, but probe pods in all 3 clusters"),
         (
             "dns",
             [
                 replace(row("NET-DNS-001", Outcome.VIOLATED), follows_from=("NET-POD-002",)),
                 row("NET-DNS-005", Outcome.NOT_TESTED),
             ],
-            "A related test failed, but all 3 clusters",
+            "A related test failed, but probe pods in all 3 clusters",
         ),
         ("dns", [row("NET-DNS-006", Outcome.WAIVED)], "Waived: a database name"),
         (

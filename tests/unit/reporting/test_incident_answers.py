@@ -66,9 +66,12 @@ def test_other_pairs_work_only_if_all_their_probes_passed(changed, sentence):
     [
         (
             {"gaps": [EAST, PathRef(WEST, EAST)]},
-            "Apart from us-east-1 (unverified), both clusters resolve every database pod",
+            "Apart from us-east-1 (unverified), probe pods in both clusters resolve every database pod",
         ),
-        ({"gaps": [NODE]}, "Apart from us-east-1/n1 (unverified), all 3 clusters resolve every database pod"),
+        (
+            {"gaps": [NODE]},
+            "Apart from us-east-1/n1 (unverified), probe pods in all 3 clusters resolve every database pod",
+        ),
         ({"gaps": [EAST, WEST]}, "No result in us-east-1 and us-west-1"),
         ({"gaps": [EAST, "no place"]}, "No result in us-east-1"),
         ({"gaps": [EAST], "examined": 0}, "No result in us-east-1"),
@@ -119,7 +122,10 @@ def test_a_failed_run_answers_no_if_a_member_is_down_and_the_next_loss_stops_the
 
 @pytest.mark.parametrize(
     ("follows_from", "word", "start"),
-    [((), Answer.PARTLY, "A related test failed, but all 3"), (("NET-POD-002",), Answer.YES, "All 3")],
+    [
+        ((), Answer.PARTLY, "A related test failed, but probe pods in all 3"),
+        (("NET-POD-002",), Answer.YES, "Probe pods in all 3"),
+    ],
 )
 def test_no_yes_stands_above_a_root_cause_that_belongs_to_its_question(follows_from, word, start):
     related = replace(row("NET-DNS-001", Outcome.VIOLATED), follows_from=follows_from)
@@ -190,10 +196,10 @@ def test_an_absent_node_does_not_hide_that_survival_is_predicted_and_that_data_i
 @pytest.mark.parametrize(
     ("changed", "start"),
     [
-        ([], "Apart from the faulty node, all 3"),
+        ([], "Apart from the faulty node, probe pods in all 3"),
         (
             [row("NET-DNS-005", Outcome.INCONCLUSIVE)],
-            "Some tests had no result, but apart from the faulty node, all 3",
+            "Some tests had no result, but apart from the faulty node, probe pods in all 3",
         ),
     ],
 )
