@@ -15,6 +15,11 @@ _FAULTS = {
 }
 
 
+def describe_fault(reference: Reference, presence: Presence) -> str:
+    """Return what is known to be wrong with an object, such as "does not exist"; "" if nothing is."""
+    return _FAULTS.get(presence, "").format(key=reference.key)
+
+
 def check_references(workloads: Sequence[WorkloadNeeds], gaps: Sequence[Gap]) -> Verdict:
     """Verify that nothing is known to be missing that the next pods of `workloads` need.
 
@@ -26,8 +31,8 @@ def check_references(workloads: Sequence[WorkloadNeeds], gaps: Sequence[Gap]) ->
     found = [(workload, *entry) for workload in workloads for entry in workload.references]
     violations: dict[tuple[str, str], Finding] = {}  # several volumes, keys and pods can need one object
     for workload, reference, presence in found:
-        if presence in _FAULTS:
-            finding = _finding(workload, reference, _FAULTS[presence].format(key=reference.key))
+        if fault := describe_fault(reference, presence):
+            finding = _finding(workload, reference, fault)
             violations.setdefault((finding.subject, finding.observed), finding)
     seen = {(workload.region, str(reference)) for workload, reference, state in found if state is Presence.EXISTS}
     unseen = sorted({str(reference) for _, reference, presence in found if presence is Presence.UNSEEN})

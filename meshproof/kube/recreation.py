@@ -7,10 +7,12 @@ Source: "StatefulSets", "DaemonSet" and "Assigning Pods to Nodes" in the Kuberne
 import re
 from collections.abc import Iterable
 
+from meshproof.analysis.references import describe_fault
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import STATEFUL_SET, controller_of, database_container
 from meshproof.kube.nodes import is_cordoned, matches_node_affinity, may_run_on
 from meshproof.kube.objects import uid_of
+from meshproof.kube.references import CLAIM, SECRET, Lookup, pod_references
 from meshproof.kube.stores import DATA_LOSS, require_durable_stores
 from meshproof.model.disruption import CNI_AGENTS
 from meshproof.model.plan import DatabasePlan
@@ -37,7 +39,7 @@ def require_recreation(
     """
     stateful_sets = cluster.items(f"/apis/apps/v1/namespaces/{database.namespace(cluster.region)}/statefulsets")
     nodes = cluster.items("/api/v1/nodes")
-    stores, successors = [], []
+    stores, successors, lookup = [], [], Lookup(cluster)
     for pod in pods:
         name = pod["metadata"]["name"]
         with reading(f"the recreation of pod {name}"):
@@ -47,6 +49,7 @@ def require_recreation(
             if kind == STATEFUL_SET:
                 _require_same_replica(pod, _by_name(stateful_sets)[controller], scale_down=scale_down)
             node_name = _require_schedulable(pod, node)
+            _require_references(pod, lookup)
             image = _require_same_image(database_container(pod["spec"], database))
         text = f"{cluster.region}/{name}: by {kind} {controller}, with {image}; its node {node_name} is schedulable"
         successors.append(Established("Recreated", text))
@@ -165,6 +168,17 @@ def _require_schedulable(pod: KubeObject, node: KubeObject) -> str:
         observed = f"{subject} no longer matches its tolerations, nodeSelector or node affinity (taints: {taints})"
         raise PreconditionError(_NOT_SCHEDULED, observed=observed, remedy="restore the node's labels and taints")
     return name
+
+
+def _require_references(pod: KubeObject, lookup: Lookup) -> None:
+    """Raise PreconditionError if an object that the pod needs to start is known to be missing.
+
+    Its Secrets and claims have stricter preconditions of their own.
+    """
+    for reference in pod_references(pod["spec"], pod["metadata"]["namespace"]):
+        if reference.kind not in (SECRET, CLAIM) and (fault := describe_fault(reference, lookup.presence(reference))):
+            observed = f"pod {pod['metadata']['name']} needs {reference}, which {fault}"
+            raise PreconditionError("database pods could not start again", observed=observed, remedy="restore it")
 
 
 def _require_same_image(container: KubeObject) -> str:
