@@ -303,6 +303,11 @@ def is_only_doubt(problem: str) -> bool:
     return problem.startswith(_DOUBT)
 
 
+def unless_doubt(problem: str) -> str:
+    """Return a `DatabaseState.problem` if it shows that the database has not recovered yet; otherwise ""."""
+    return "" if is_only_doubt(problem) else problem
+
+
 def decide_writes(earlier: DatabaseCondition, state: DatabaseState) -> DatabaseCondition:
     """Return the `earlier` database condition, or a degraded one if the new `state` is the first to show a fault.
 
