@@ -128,7 +128,7 @@ OWN_WRITES = {
     "probes/runtime/agent_client.py": {"run_agent"},
     "probes/runtime/deploy.py": {"_delete_pod", "delete_expired", "create", "create_pods", "create_test_pod"},
     "probes/runtime/namespace.py": {"ensure_namespace", "release_namespace"},
-    "probes/runtime/rbac.py": {"apply", "apply_network_policies", "_replace_policy", "revoke"},
+    "probes/runtime/rbac.py": {"apply", "apply_network_policies", "create_or_update", "_replace_policy", "revoke"},
     "probes/runtime/replacement.py": {"_place"},
     "suites/control_plane/test_remote_clusters.py": {"test_deleted_backend_is_withdrawn"},
 }

@@ -161,6 +161,24 @@ def test_checks_preconditions_after_each_slow_step(servers, east, outages, monke
     assert east.log == ["check", "timer", "timer", "check", "operator at 0", "check", "operator at 1"]
 
 
+@pytest.mark.usefixtures("operator")
+@pytest.mark.parametrize(
+    ("owner", "delays"), [("StatefulSet", {NAME: 300, "operator": 330}), ("CrdbNode", {"operator": 300})]
+)
+def test_the_timer_that_brings_the_pods_back_is_not_delayed(servers, east, outages, monkeypatch, owner, delays):
+    started = {}
+    monkeypatch.setattr(
+        kubernetes, "start_timer", lambda _, target, delay: started.update({target.name: delay.seconds})
+    )
+    servers.settings["outage_timer"] = True
+    for pod in PODS:
+        east[pod]["metadata"].update(owned_by(owner))
+        east[pod]["spec"]["subdomain"] = NAME
+    with pytest.raises(OutageError, match="the timer no longer runs"):
+        outages.begin()
+    assert started == delays
+
+
 def test_deletes_the_pods_that_an_ordered_stateful_set_would_keep(east, outages):
     east.stuck.add(NAME)  # Kubernetes 1.34 does not scale an OrderedReady StatefulSet down while its pods are unready
     outages.begin()
