@@ -142,7 +142,9 @@ def _quote(excerpt: str, text: str) -> str:
     """
     keys = set(re.findall(r"([\w-]+)[\"']?\s*[:=]", text)) | set(re.findall(r"[\w-]+", excerpt))
     has_value = any(pattern.search(text) for pattern, _ in _SECRET_VALUES)
-    has_command = re.search(r"(?m)^[^#\n]*\bcommand\W*:", text)  # any argument of outside.command can be a password
+    # Any argument of outside.command can be a password.
+    outside = re.search(r"(?m)^outside:.*(?:\n(?!\w+:).*)*", text)
+    has_command = bool(outside and excerpt.strip() and excerpt.strip() in outside[0]) or "sshpass" in excerpt
     if any(map(_SECRET_KEY.match, keys - _NOT_SECRET)) or has_value or has_command:
         return "(hidden: the file may hold a secret)"
     return format_value(excerpt)
