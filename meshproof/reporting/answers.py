@@ -478,7 +478,7 @@ def _sentence_fields(run: _Run, regions: int, nodes: str = "") -> dict[str, str]
         if reads_kernel_routes(run.access)
         else f"Probes from {nodes} find",
         "senders": "Database pods" if run.measured.enters_pods else "Test pods",
-        "size_fits": f"Probe packets of {size} bytes fit" if size else "The probe pods' MTU fits",
+        "size_fits": f"Probe packets of {size} bytes fit" if size else "The pods' MTU fits",
         "tunnel": tunnel,
         "paths": _describe_paths(run.measured, tunnel if "NET-MTU-004" in met else ""),
     }

@@ -108,11 +108,11 @@ def doctor(
     results = predict_coverage(fleet, all_outages=outages == "all", policies=policies)
     tiers = tier_coverage(fleet, all_outages=outages == "all")
     gate = Gate(results, level, fleet.plan.scope, fleet.plan.waivers, datetime.now(UTC).date())
-    if policies and (errors := unprotected_database(fleet.plan, policies, gate.today)):
-        diagnostics["Network policy"] = errors
     if local := list(_check_file(environment, fleet, gate)):
         diagnostics[str(file)] = local
     failed = _has_error(diagnostics)
+    if unprotected := unprotected_database(fleet.plan, policies, gate.today) if policies else []:
+        diagnostics["Network policy"] = unprotected
     answers = predict_answers(results, fleet.plan, fleet.effective_capabilities, shlex.quote(str(file)))
     if as_json:
         added = [{"name": str(tier), "grants": tier.grants, "adds": ids} for tier, ids in tiers.items()]
@@ -121,12 +121,14 @@ def doctor(
     else:
         click.echo("\n".join(_format_answers(answers)))
         click.echo("\n".join([*_format_diagnostics(diagnostics), *_format_tiers(tiers, fleet.tier)]))
-        click.echo("\n".join([*_format_coverage(gate, verbose), _summary(gate, failed, fleet.unreachable)]))
+        click.echo(
+            "\n".join([*_format_coverage(gate, verbose), _summary(gate, failed, fleet.unreachable, unprotected)])
+        )
     if failed:
         return ProvisionError.exit_code
     if fleet.unreachable:
         return EXIT_VIOLATED if lost_regions(fleet.unreachable) else EXIT_UNDECIDED
-    return gate.exit_code
+    return EXIT_VIOLATED if unprotected else gate.exit_code
 
 
 def _validate(file: Path, *, as_json: bool) -> None:
@@ -360,11 +362,15 @@ def _wrap(ids: Iterable[str]) -> str:
     return textwrap.indent(textwrap.fill(" ".join(ids), 100, break_on_hyphens=False), " " * 9)
 
 
-def _summary(gate: Gate, failed: bool, unreachable: Sequence[UnreachableCluster]) -> str:
+def _summary(
+    gate: Gate, failed: bool, unreachable: Sequence[UnreachableCluster], unprotected: Sequence[Diagnostic]
+) -> str:
     if failed:
         return "NOT READY: fix the errors above. The prediction assumes that they are fixed."
     if unreachable:
         return f"NOT READY: {unreachable[0]}. A run would verify the other regions, and fail."
+    if unprotected:
+        return "NOT READY: a run would fail, because the database lacks a network policy."
     if gate.blocking:
         ids = format_list(row.requirement.id for row in gate.blocking)
         return f"NOT READY: the gate requires {ids}. Take the steps above, or set scope.exclude."

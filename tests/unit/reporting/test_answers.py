@@ -122,7 +122,7 @@ def test_the_mtu_is_claimed_for_working_paths_only_if_there_are_some(reverse, pa
 
 def test_the_tunnel_is_claimed_only_if_it_was_verified():
     found = answer("mtu", row("NET-MTU-004", Outcome.INCONCLUSIVE))
-    assert found.text == "The probe pods' MTU fits the paths between clusters (NET-MTU-004 is inconclusive)"
+    assert found.text == "The pods' MTU fits the paths between clusters (NET-MTU-004 is inconclusive)"
 
 
 @pytest.mark.parametrize(

@@ -192,7 +192,7 @@ def test_the_answers_come_first(tmp_path):
     compliance = finished_run(tmp_path, {"NET-DNS-006": "NXDOMAIN"}).compliance
     pytest.LineMatcher(format_summary(compliance, "report", "", 120, plain)).fnmatch_lines(
         [
-            "Route exchange         yes  All 6 nodes have routes to remote pods",
+            "Route exchange         yes  The kernels of all 6 nodes have routes to remote pods",
             "Cross-cluster DNS      no   A database name does not resolve correctly",
             "FAILED: *",
         ]
