@@ -5,7 +5,7 @@ import os
 import platform
 import subprocess
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
@@ -34,6 +34,7 @@ from meshproof.model.facts import (
     PathPerformance,
     Policies,
     ReachabilityMatrix,
+    References,
     Routing,
 )
 from meshproof.model.facts.trace import TRACES, Traces
@@ -71,6 +72,7 @@ from meshproof.reporting.model import (
     label_result,
 )
 from meshproof.reporting.outages import outages_data, survival_data
+from meshproof.reporting.restart_limits import describe_restart_limits
 from meshproof.reporting.steps import confirmed_steps
 from meshproof.reporting.traces.entries import write_traces
 from meshproof.storage.evidence import EvidenceRecord, describe_file
@@ -247,6 +249,7 @@ def _answers(report: Report, fleet: Fleet, outages: Sequence[OutageEntry]) -> tu
         report.family("mtu", Mtu()),
         report.family("enforcement", Enforcement((), ())),
     )
+    limits = describe_restart_limits(report.family("references", References()), report.gate.results, fleet.plan)
     return answer_questions(
         report.gate.results,
         fleet.plan,
@@ -254,7 +257,7 @@ def _answers(report: Report, fleet: Fleet, outages: Sequence[OutageEntry]) -> tu
         access=fleet.effective_capabilities,
         stand_ins=dict(fleet.stand_ins),
         outages=outages,
-        measured=measured,
+        measured=replace(measured, restart_limits=limits),
         database=report.database,
         file=report.file,
         whole_run=report.whole_run,
