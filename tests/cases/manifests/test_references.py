@@ -23,7 +23,6 @@ from tests.cases.manifests.fake_cluster import merged
 from tests.cases.manifests.test_manifest_cases import BASE, fake_mesh
 from tests.cases.replays import replay_in_process
 
-
 HEALTHY = ROOT / "tests/cases/real_faults"
 NODE_SECRET, SETTINGS, ACCOUNT = (
     "Secret <ns>/cockroachdb.node",
@@ -275,3 +274,23 @@ def test_a_deleted_service_of_the_kvstore_fails_a_default_run(tmp_path):
     report = replay_in_process(recording, tmp_path / "reports")
     assert report["root_cause"]["requirement"] == "NET-ROUTE-007"
     assert f"{deleted.region}: Service clustermesh-apiserver not found" in " ".join(" ".join(report["screen"]).split())
+
+
+@pytest.mark.parametrize(
+    ("tier", "errors", "unseen"),
+    [
+        (Tier.SECRETS, {}, ""),
+        (Tier.PROBES, {}, "Secrets and "),
+        (Tier.PROBES, dict.fromkeys(NEW_RULES, HTTPStatus.FORBIDDEN), "Secrets, ConfigMaps, other objects and "),
+    ],
+)
+def test_the_answer_on_survival_names_what_was_not_seen(tier, errors, unseen, tmp_path):
+    report = replay(Run(design(volumes=[CERTS, CONFIG]), tier, errors), tmp_path, 0)
+    sentence = f"any region's loss; not verified for a restart: {unseen}new BGP connections"
+    assert sentence in " ".join(" ".join(report["screen"]).split())
+
+
+def test_a_recording_without_references_passes_with_that_limit(tmp_path):
+    report = replay_in_process(HEALTHY / "cilium-probes-healthy", tmp_path, 0)
+    survival = next(answer for answer in report["answers"] if answer["question"] == "survival")
+    assert survival["figure"].endswith("; not verified for a restart: Secrets and ConfigMaps")
