@@ -215,8 +215,8 @@ requirements:
         A node lists a peer without a latency and counts failing heartbeats in `rpc_connection_unhealthy`, that gauge
         stays higher for 20 s than dead nodes explain, or a standby is not streaming.
       inconclusive: >-
-        The status could not be read, a connection is not reported, a dead node may account for the gauge, or
-        Patroni does not have exactly one primary.
+        The status could not be read, a connection is not reported, the connections to a dead node may hide a broken one
+        in that gauge, or Patroni does not have exactly one primary.
     next_check: Check the routes, network policy and certificates between these two pods, in that direction.
     remedy: >-
       Check routes, network policy and certificates between the two pods, in the direction of the finding. With
@@ -276,8 +276,8 @@ requirements:
         One of these symptoms persists; under-replication only while no range has a learner replica. A store that is
         less than 15 % free is an advisory, and so are tripped breakers without a second symptom.
       inconclusive: >-
-        A live node's metrics are missing, a node is dead and the placement is unknown, or ranges are under-replicated
-        during rebalancing.
+        A live node's metrics are missing, a node is dead and the placement is unknown, ranges without a leader may be
+        idle or busy, or ranges are under-replicated during rebalancing.
     next_check: Check for dead nodes and full disks, then see the Problem Ranges report of the DB Console.
     remedy: >-
       Restore the dead nodes, check free disk space, and wait for up-replication to finish. If all nodes are live, see

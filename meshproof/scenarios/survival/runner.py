@@ -16,6 +16,7 @@ from meshproof.analysis.formation.refusals import explain_refusal, with_sqlstate
 from meshproof.analysis.service.harm import describe_harm, only_appends
 from meshproof.analysis.service.indicator import Indicator, Window
 from meshproof.analysis.service.measure import Samples, check_end_state, is_steady, measure_service
+from meshproof.analysis.service.state import unless_doubt
 from meshproof.analysis.survival.availability import (
     MIN_WRITE_ATTEMPTS,
     AccessType,
@@ -717,7 +718,9 @@ class _ExperimentRun:
         database = self._context.database
         within = budgets.rejoin + OVERRUN + database.limits.settle
         self._health_error = poll(
-            lambda: database.unhealthy_reason() or placement.problem(), until=lambda error: not error, within=within
+            lambda: unless_doubt(database.unhealthy_reason()) or placement.problem(),
+            until=lambda error: not error,
+            within=within,
         )
         if self._health_error:
             self._remarks.append(

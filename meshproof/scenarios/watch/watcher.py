@@ -10,6 +10,7 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.service.clients import Performance
 from meshproof.analysis.service.indicator import Indicator, Window
 from meshproof.analysis.service.measure import Samples, is_steady, measure_service
+from meshproof.analysis.service.state import unless_doubt
 from meshproof.analysis.survival.availability import MAX_SILENCE_S, MIN_ACKS
 from meshproof.analysis.survival.interruptions import STABLE_S
 from meshproof.analysis.watch.downtime import Series, Service, Totals, series_of
@@ -228,7 +229,9 @@ class Watcher:
             self._recovered = self._loss.returned
         elif known is None:
             self._workload.clients.reconnect()  # a login needs system ranges that an open session does not
-        elif self._loss.returned and not (self._unhealthy_reason() or (self._placement and self._placement.problem())):
+        elif self._loss.returned and not (
+            unless_doubt(self._unhealthy_reason()) or (self._placement and self._placement.problem())
+        ):
             self._recovered = self._last_failure = time.monotonic()
             self._workload.clients.local = self._window.engine == COCKROACHDB  # the restored nodes must serve
             self._workload.clients.reconnect()

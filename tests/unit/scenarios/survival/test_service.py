@@ -105,3 +105,20 @@ def test_ranges_without_a_leader_that_may_be_busy_end_the_fault_and_are_inconclu
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "but they may have been idle" in " ".join(finding.observed for finding in verdict.findings)
     assert not was_held(outage)
+
+
+@pytest.mark.parametrize(
+    ("prefix", "outcome"), [("its health is not confirmed: ", Outcome.MET), ("", Outcome.VIOLATED)]
+)
+def test_a_doubt_does_not_make_a_recovery_late(tmp_path, prefix, outcome):
+    with model.modelled(tmp_path) as context:
+        database = context.database
+        restore, reason = database.restore, database.unhealthy_reason
+
+        def restore_with_problem(*args):
+            restore(*args)
+            database.unhealthy_reason = lambda: reason() or f"{prefix}node 3 counts 2 broken connections"
+
+        database.restore = restore_with_problem
+        outage = model.run_series(context, REGION_LOSS)[0]
+    assert test_failover.test_regions_rejoin_automatically(model.PLAN, [outage]).outcome is outcome
