@@ -199,7 +199,7 @@ def missing_capability_verdict(fleet: Fleet, needs: frozenset[Capability]) -> Ve
     keys = list(dict.fromkeys(steps))
     tiers = [declared.prerequisite] if declared > fleet.tier else []  # a key has no effect below its tier
     expected = EXPECTED_KEYS.difference(fleet.plan.scope.exclude)
-    if fleet.plan.database:  # or the question of its ports would pass unasked
+    if fleet.plan.database and not fleet.plan.protects_database:  # or the question of its ports would pass unasked
         expected |= {ENABLED_BY[Capability.POLICY]}
     opt_in = not expected.issuperset(keys + tiers)
     verdict = not_tested("", f"needs {' and '.join(keys + tiers)}", opt_in=opt_in, prerequisites=tiers + keys)

@@ -36,6 +36,7 @@ def with_isolated_node(matrix, pattern):
 def with_cockroachdb(fleet, replicas=2, replicas_by_region=None):
     sizes = {"replicas": replicas, "replicas_by_region": tuple((replicas_by_region or {}).items())}
     plan = replace(fleet.plan, database=replace(fleet.plan.database, engine="cockroachdb", **sizes), policy=None)
+    plan = replace(plan, scope=replace(plan.scope, exclude=("NET-POL",)))
     return replace(fleet, plan=plan, capabilities=fleet.capabilities - {Capability.POLICY})
 
 
