@@ -1,3 +1,4 @@
+DB-FORM-004 test_database_pods_can_start_again: supplementary
 DB-FORM-004 test_no_database_container_crashes: supplementary
 DB-FORM-004 test_ready_pods_accept_connections: supplementary
 DB-FORM-009 test_all_nodes_run_one_version: needs database-workload
@@ -14,6 +15,7 @@ DB-SURV-010 test_healthy_regions_do_not_restart: disruptive
 DB-SURV-011 test_failover_from_primary_region: disruptive
 DB-SURV-013 test_graceful_shutdown: disruptive
 DB-SURV-014 test_clients_fail_over_to_remote_region: disruptive
+MESH-CP-001 test_cni_pods_can_start_again: supplementary
 MESH-CP-001 test_no_cni_container_crashes: supplementary
 MESH-CP-005 test_datastores_reject_unauthorized_clients: may_need node-probes
 MESH-CP-006 test_certificates_verify: needs cilium-agents, may_need node-probes
@@ -27,6 +29,7 @@ MESH-CP-015 test_agents_reach_all_nodes: needs cilium, needs cilium-agents
 MESH-CP-015 test_all_sessions_are_established: needs bgp
 MESH-CP-018 test_deleted_backend_is_withdrawn: supplementary, needs cilium-agents
 MESH-CP-018 test_global_services_span_clusters: supplementary
+NET-DNS-004 test_dns_pods_can_start_again: supplementary
 NET-DNS-006 test_database_names_resolve: needs database-pods
 NET-DNS-007 test_short_names_resolve_inside_database_pods: needs database-pods
 NET-DNS-009 test_not_ready_pods_are_published: needs database-pods
@@ -50,7 +53,7 @@ NET-POL-009 test_database_pods_reach_dns: needs policy
 NET-POL-011 test_undeclared_ingress_is_denied: needs policy
 NET-POL-012 test_declared_clients_reach_sql: needs policy
 NET-POL-013 test_undeclared_egress_is_denied: needs policy
-NET-POL-014 test_every_cluster_has_its_policy: needs policy
+NET-POL-014 test_no_database_is_left_out: supplementary
 NET-POL-015 test_policy_applies_to_changed_pods: needs policy
 NET-POL-016 test_remote_endpoints_are_known: needs policy
 NET-POL-017 test_policy_deletion_restores_connectivity: disruptive, needs policy, needs disruption

@@ -2,6 +2,7 @@ DB-FORM-001 test_all_nodes_are_live: {examined: 3, database: '* liveness nodes'}
 DB-FORM-002 test_all_regions_reach_one_database: {examined: 3, database: '* cluster_id gateways'}
 DB-FORM-003 test_localities_match_regions: {examined: 3, database: '* nodes regions'}
 DB-FORM-004 test_all_pods_are_ready_and_healthy: {examined: 3, database: '* health', workloads: '* pods stateful_sets'}
+DB-FORM-004 test_database_pods_can_start_again: {}
 DB-FORM-004 test_no_database_container_crashes: {examined: 3, crashes: all}
 DB-FORM-004 test_ready_pods_accept_connections: {examined: 3, database_ports: none, workloads: none}
 DB-FORM-007 test_join_lists_cover_all_regions: {}
@@ -18,6 +19,7 @@ DB-FORM-020 test_disruption_budget_limits_evictions: {examined: 3, workloads: '*
 DB-FORM-022 test_clock_offsets_are_below_limit: {examined: 3, database: '* maximum_offset nodes'}
 DB-FORM-024 test_only_members_have_database_labels: {examined: 3, workloads: '* non_members pods'}
 DB-SURV-012 test_survival_goals: {examined: 1, database: '* goals placement'}
+MESH-CP-001 test_cni_pods_can_start_again: {}
 MESH-CP-001 test_components_are_healthy: {examined: 15, components: all, inventory: none}
 MESH-CP-001 test_no_cni_container_crashes: {examined: 12, crashes: all}
 MESH-CP-002 test_all_clusters_are_connected: {examined: 6, federation: '* reconnects remotes'}
@@ -46,6 +48,7 @@ NET-ADDR-012 test_node_names_are_unique: {examined: 6, inventory: all}
 NET-ADDR-013 test_planned_nodes_are_ready: {examined: 6, inventory: all}
 NET-DNS-001 test_remote_zones_are_forwarded: {examined: 3, dns: '* configurations namespaces'}
 NET-DNS-002 test_no_cluster_forwards_its_own_zone: {examined: 3, dns: '* configurations frontends'}
+NET-DNS-004 test_dns_pods_can_start_again: {}
 NET-DNS-004 test_servers_accept_corefile: {examined: 6, dns: '* configurations servers'}
 NET-DNS-005 test_upstreams_respond: {examined: 12, dns: '* configurations frontends responses samples'}
 NET-DNS-006 test_database_names_resolve: {examined: 72, dns: '* members responses services'}
@@ -53,7 +56,7 @@ NET-DNS-007 test_short_names_resolve_inside_database_pods: {examined: 9, dns: '*
 NET-DNS-009 test_not_ready_pods_are_published: {examined: 3, dns: '* services'}
 NET-DNS-010 test_nonexistent_names_return_nxdomain: {examined: 6, dns: '* responses samples'}
 NET-DNS-011 test_caches_expire_within_budget: {examined: 6, dns: '* configurations'}
-NET-DNS-012 test_local_and_external_names_resolve: {examined: 3, dns: '* propagation responses samples'}
+NET-DNS-012 test_local_and_external_names_resolve: {examined: 3, dns: '* nameservers propagation responses samples'}
 NET-DNS-013 test_remote_zones_resolve_over_tcp: {examined: 42, dns: '* responses'}
 NET-DNS-014 test_servers_and_upstreams_are_redundant: {examined: 6, dns: '* configurations frontends servers'}
 NET-DNS-016 test_forwarding_config_is_persistent: {examined: 6, dns: '* configurations'}
@@ -98,6 +101,7 @@ NET-POL-011 test_undeclared_ingress_is_denied: {examined: 558, enforcement: '* c
 NET-POL-012 test_declared_clients_reach_sql: {examined: 36, enforcement: '* participants trials', policies: none}
 NET-POL-013 test_undeclared_egress_is_denied: {examined: 558, enforcement: '* participants trials', policies: '* accounts endpoints namespaces objects services settings'}
 NET-POL-014 test_every_cluster_has_its_policy: {examined: 3, policies: '* namespaces objects'}
+NET-POL-014 test_no_database_is_left_out: {}
 NET-POL-015 test_policy_applies_to_changed_pods: {examined: 30, enforcement: '* changes participants trials', policies: '* endpoints namespaces objects'}
 NET-POL-016 test_remote_endpoints_are_known: {examined: 12, policies: '* endpoints remotes'}
 NET-POL-019 test_selectors_name_their_cluster_and_namespace: {examined: 33, policies: '* namespaces objects'}
