@@ -210,31 +210,34 @@ def _reload_failed(region: LabRegion) -> Confirm:
     return lambda admin: any(confirm(admin) for confirm in logged)
 
 
-def move_servers_to_port(region: LabRegion, port: int) -> tuple[Step, ...]:
-    """Return the steps that make CoreDNS listen on `port`, behind port 53 of kube-dns only."""
-    return EditCorefile(region, lambda text: text.replace(":53 {", f":{port} {{")), _set_target_port(region, port)
+def _server_ports(lab: LabTopology) -> Iterator[Fault]:
+    region, port = lab.regions[2], 8053
 
-
-def _set_target_port(region: LabRegion, target: int) -> Step:
-    def change(service: dict[str, Any]) -> dict[str, Any]:
+    def retarget(service: dict[str, Any]) -> dict[str, Any]:
         ports = service["spec"]["ports"]
-        return {"spec": {"ports": [port | {"targetPort": target} if port["port"] == 53 else port for port in ports]}}
+        return {"spec": {"ports": [each | {"targetPort": port} if each["port"] == 53 else each for each in ports]}}
 
-    return EditObject(region.name, _SERVICE, change)
-
-
-def only_database_cannot_resolve(region: LabRegion) -> Confirm:
-    """Return a condition that a sample pod of the region resolves a local name, and its first database pod does not."""
     name = region.plan.api_service_name
-    argv = python(_QUERY_SCRIPT, str(region.plan.dns_address), name, "udp")
-    return all_of(
-        lambda admin: admin.run(f"{region.name}/demo-1-1", argv).out.strip() == "0 1", _unresolved(region, name)
+    query = python(_QUERY_SCRIPT, str(region.plan.dns_address), name, "udp")
+    yield Fault(
+        name="policy-dns-target-port-blocked",
+        summary=f"CoreDNS of {region.name} listens on {port} behind its Service, and the policy allows only 53",
+        layer=Layer.POLICY,
+        requirement="NET-POL-009",
+        steps=(
+            EditCorefile(region, lambda text: text.replace(":53 {", f":{port} {{")),
+            EditObject(region.name, _SERVICE, retarget),
+        ),
+        confirm=all_of(
+            lambda admin: admin.run(f"{region.name}/demo-1-1", query).out.strip() == "0 1", _unresolved(region, name)
+        ),
+        follows=frozenset({"NET-DNS-007"}),
     )
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
     """Yield the faults of cluster DNS."""
-    for kind in (_corefiles, _upstreams, _transport, _nodes_and_replicas, _real_clients, _pod_records):
+    for kind in (_corefiles, _upstreams, _transport, _nodes_and_replicas, _real_clients, _pod_records, _server_ports):
         yield from kind(lab)
 
 

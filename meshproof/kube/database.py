@@ -3,9 +3,10 @@
 from collections.abc import Iterator
 
 from meshproof.analysis.formation.members import has_ordinal
-from meshproof.analysis.parsers.cockroach import expand_variables, try_parse_start
+from meshproof.analysis.parsers.cockroach import PROGRAM, STARTS, expand_variables, try_parse_start
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.labels import OWNED
+from meshproof.model.facts import COCKROACHDB, POSTGRESQL
 from meshproof.model.plan import DatabasePlan
 
 STATEFUL_SET = "StatefulSet"
@@ -151,3 +152,24 @@ def volume_secrets(volume: KubeObject) -> Iterator[str]:
 def pod_secrets(pod: KubeObject) -> set[str]:
     """Return the names of the Secrets in a pod's volumes."""
     return {name for volume in pod["spec"].get("volumes") or () for name in volume_secrets(volume)}
+
+
+def runs_database(pod: KubeObject) -> bool:
+    """Return whether a pod can be a node of CockroachDB or Patroni, by its controller and its containers."""
+    return controller_of(pod)[0] not in STATELESS_CONTROLLERS and any(map(engine_of, pod["spec"]["containers"]))
+
+
+def runs_cockroachdb(pod: KubeObject) -> bool:
+    """Return whether a pod is a node of CockroachDB. A client can have the same image, but has no such controller."""
+    is_stateful = controller_of(pod)[0] not in ("", *STATELESS_CONTROLLERS)
+    return is_stateful and COCKROACHDB in map(engine_of, pod["spec"]["containers"])
+
+
+def engine_of(container: KubeObject) -> str:
+    """Return the database engine that a container runs; "" for none."""
+    if "patroni" in container["image"]:
+        return POSTGRESQL
+    command = command_of(container)
+    # Names and arguments do not suffice: clients and idle placeholders mention CockroachDB too.
+    starts = try_parse_start(command) and (command[0] not in STARTS or PROGRAM in container["name"])
+    return COCKROACHDB if starts or PROGRAM in container["image"].rpartition("/")[2] else ""

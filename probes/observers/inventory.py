@@ -10,7 +10,7 @@ from meshproof.analysis.scope import component_of, restrict_inventory
 from meshproof.analysis.underlay.nodes import CLUSTERMESH_SERVICE
 from meshproof.kube.absence import list_unfiltered, observed_pods, unavailable_nodes
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.database import is_member
+from meshproof.kube.database import is_member, runs_cockroachdb
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.nodes import excluding_label, is_cordoned, is_leaving, is_new
 from meshproof.kube.objects import is_ready
@@ -21,7 +21,6 @@ from meshproof.model.facts import ExcludedNode, Gap, Inventory, Node, Pod, Servi
 from meshproof.model.facts.availability import Problem, State
 from meshproof.model.facts.inventory import describe_node_problem
 from meshproof.model.plan import Plan, RegionPlan
-from meshproof.probes.observers.formation.discovery import runs_cockroachdb
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of

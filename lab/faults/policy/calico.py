@@ -10,7 +10,6 @@ from meshproof.lab.calico.felix import TABLE as FILTER_TABLE
 from meshproof.lab.calico.policy.engine import TABLE
 from meshproof.lab.calico.policy.seed import NAME
 from meshproof.lab.calico.resources import cluster_object
-from meshproof.lab.faults.dns import move_servers_to_port, only_database_cannot_resolve
 from meshproof.lab.faults.expectations import DENIALS, FEDERATION_DOWN
 from meshproof.lab.faults.model import Create, Delete, Fault, Patch, RunCommand
 from meshproof.lab.faults.policy.enforcement import (
@@ -164,14 +163,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "NET-POL-009",
         edit_policy(third, egress=without_dns("TCP")),
         confirm=rules_lack(third, TABLE, f"gnp/{NAME}/", "tcp dport 53"),
-    )
-    yield policy_fault(
-        "policy-dns-target-port-blocked",
-        f"CoreDNS of {third.name} listens on 8053 behind its Service, and the database's policy allows only 53",
-        "NET-POL-009",
-        *move_servers_to_port(third, 8053),
-        confirm=only_database_cannot_resolve(third),
-        follows={"NET-DNS-007"},
     )
     yield policy_fault(
         "policy-clients-blocked",

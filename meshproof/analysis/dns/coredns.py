@@ -33,7 +33,7 @@ KUBERNETES_TTL_S = 5
 CACHE_MAX_TTL_S = {"success": 3600, "denial": 1800}
 CACHE_MIN_TTL_S = 5
 SERVE_STALE_S = 3600
-RELOAD_S = 45  # default interval plus jitter
+RELOAD_S: float = 45  # default interval plus jitter
 
 _SECONDS = {"h": 3600.0, "m": 60.0, "s": 1.0, "ms": 0.001}
 

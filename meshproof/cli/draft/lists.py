@@ -3,10 +3,10 @@
 from dataclasses import dataclass, field
 
 from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import runs_database
 from meshproof.kube.objects import MULTUS_ANNOTATIONS, Transform, field_mask, reduce_node, summarize, trim
 from meshproof.kube.view import NODES, PODS
 from meshproof.probes.observers.dns.discovery import find_node_cache
-from meshproof.probes.observers.formation.discovery import runs_database
 from meshproof.probes.runtime.permissions import CILIUM_GROUP
 
 _CONTAINER = field_mask("name", "image", "command", "args", "ports")

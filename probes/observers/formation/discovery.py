@@ -6,20 +6,19 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import cast
 
-from meshproof.analysis.parsers.cockroach import PROGRAM, STARTS, StartCommand, try_parse_start
+from meshproof.analysis.parsers.cockroach import StartCommand, try_parse_start
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import (
     STATEFUL_SET,
-    STATELESS_CONTROLLERS,
     certificate_folder,
     command_of,
     controller_of,
     database_container,
+    engine_of,
     select_database_pods,
     service_selects,
 )
 from meshproof.kube.errors import suppress_status
-from meshproof.model.facts import COCKROACHDB, POSTGRESQL
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import DatabasePlan, Engine
 
@@ -41,7 +40,7 @@ def discover_databases(cluster: Cluster) -> Iterator[DatabasePlan]:
         plan = DatabasePlan(namespaces=((cluster.region, metadata["namespace"]),), service=metadata["name"])
         selected = [pod for pod in by_namespace[metadata["namespace"]] if service_selects(service, pod)]
         members = select_database_pods(cluster, plan, selected)
-        if not members or not (engine := _engine(container := database_container(members[0]["spec"], plan))):
+        if not members or not (engine := engine_of(container := database_container(members[0]["spec"], plan))):
             continue
         plan = replace(
             plan,
@@ -53,17 +52,6 @@ def discover_databases(cluster: Cluster) -> Iterator[DatabasePlan]:
             operator=_operator(pods, metadata["namespace"]) if _has_operator(cluster, members[0]) else None,
         )
         yield replace(plan, public_service=_public_service(services, members[0], plan))
-
-
-def runs_database(pod: KubeObject) -> bool:
-    """Return whether a pod can be a node of CockroachDB or Patroni, by its controller and its containers."""
-    return controller_of(pod)[0] not in STATELESS_CONTROLLERS and any(map(_engine, pod["spec"]["containers"]))
-
-
-def runs_cockroachdb(pod: KubeObject) -> bool:
-    """Return whether a pod is a node of CockroachDB. A client can have the same image, but has no such controller."""
-    is_stateful = controller_of(pod)[0] not in ("", *STATELESS_CONTROLLERS)
-    return is_stateful and COCKROACHDB in map(_engine, pod["spec"]["containers"])
 
 
 def _desired_replicas(cluster: Cluster, members: Sequence[KubeObject]) -> int:
@@ -78,15 +66,6 @@ def _desired_replicas(cluster: Cluster, members: Sequence[KubeObject]) -> int:
                 if (owner := (STATEFUL_SET, item["metadata"]["name"])) in counts:
                     counts[owner] = item["spec"].get("replicas") or counts[owner]
     return counts.total()
-
-
-def _engine(container: KubeObject) -> str:
-    if "patroni" in container["image"]:
-        return POSTGRESQL
-    command = command_of(container)
-    # Names and arguments do not suffice: clients and idle placeholders mention CockroachDB too.
-    starts = try_parse_start(command) and (command[0] not in STARTS or PROGRAM in container["name"])
-    return COCKROACHDB if starts or PROGRAM in container["image"].rpartition("/")[2] else ""
 
 
 def _ports(container: KubeObject) -> tuple[int, ...]:

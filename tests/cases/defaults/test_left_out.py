@@ -9,10 +9,10 @@ import pytest
 
 from meshproof.cli.commands.doctor import unprotected_database
 from meshproof.cli.coverage import predict_coverage
+from meshproof.kube.database import runs_cockroachdb
 from meshproof.model.facts import Inventory, Policies
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import GateScope, Waiver
-from meshproof.probes.observers.formation.discovery import runs_cockroachdb
 from meshproof.reporting.gate import Gate
 from meshproof.storage.facts import read_facts, write_facts
 from meshproof.suites.policy import test_coverage as coverage

@@ -27,8 +27,8 @@ class FaultCase:
     messages: tuple[str, ...] = ()
 
 
-_UNSAMPLED = {"NET-POD-017", "NET-POD-018", "NET-POD-019"}
-"""These need samples for each node pair, which a `World` lacks."""
+_UNSAMPLED = {"NET-POD-017", "NET-POD-018", "NET-POD-019", "NET-POL-014"}
+"""These need samples for each node pair, or policies, which a `World` lacks."""
 
 
 def _judges(cni: Cni, *, without: set[str]) -> Judges:

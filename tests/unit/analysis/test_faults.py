@@ -127,7 +127,12 @@ ADDRESSING = [
     ),
     FaultCase(
         "no kube-dns",
-        lambda w: w.edit("inventory", "services", remove_item, where(region=WEST, name="kube-dns")),
+        lambda w: w.edit("inventory", "services", remove_item, where(region=WEST, name="kube-dns")).edit(
+            "inventory",
+            "pods",
+            lambda pod: replace(pod, region=WEST, namespace="kube-system", labels=(("k8s-app", "kube-dns"),)),
+            where(name="pending"),
+        ),
         ("NET-ADDR-007",),
         ("us-west-1", "Service not found"),
     ),

@@ -31,6 +31,7 @@ from meshproof.analysis.policy.model import (
     DirectionDecision,
     Endpoint,
     EndpointKind,
+    Engine,
     Flow,
     NetworkSet,
     Policy,
@@ -153,9 +154,9 @@ class PolicyPredictor:
             resolver = resolver_at(self.plan, self._snapshot, target.region, target.address)
         else:  # a cache serves only its own node
             resolver = Resolver(target.address, dns_servers(self.plan, self._snapshot, target.region))
-        if resolver.backends and not resolver.on_node:
-            return resolver.targets(source, protocol)[:1]
-        return resolver.targets(source, protocol)
+        targets = resolver.targets(source, protocol)
+        # Only Cilium's policies see a resolver on the node in more than one way.
+        return targets if resolver.on_node and self._snapshot.engine is Engine.CILIUM else targets[:1]
 
     @cached_property
     def _unread(self) -> frozenset[str]:
