@@ -26,7 +26,6 @@ from meshproof.model.formatting import grouped
 from meshproof.model.network_use import NetworkUse
 from meshproof.model.plan import Budgets
 from meshproof.model.statistics import percentile
-from meshproof.probes.agent.transfer import INITIAL_WINDOW
 from meshproof.probes.messages import BatchSpec, TransferRound
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.reachability.pairs import QUEUE_DRAIN_S, PairProber
@@ -66,6 +65,9 @@ WINDOWS, REPEAT_WINDOWS = 4, 8
 Slow start doubles the data in flight, so at most half of a transfer passes in its last round trip. A repeat is long
 enough for a slow path to fall short even without the round trips of slow start.
 """
+
+INITIAL_WINDOW = 14000
+"""The bytes that TCP sends in its first round trip (RFC 6928). The runner cannot import the agent's constant."""
 
 NEAR_RTT_US = 5000
 """The RTT in microseconds above which `FIRST_TRANSFER_BYTES` hardly leave slow start, and would pass a slow tunnel."""
