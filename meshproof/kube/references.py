@@ -55,13 +55,13 @@ def find_workloads(cluster: Cluster, plan: Plan, part: Part, pods: Iterable[Kube
         template = _read_template(cluster, kind, namespace, name)
         if template is None:
             for pod in own:
-                references = pod_references(pod["spec"], namespace)
+                references = _needs(cluster, pod["spec"], namespace)
                 yield Workload("Pod", namespace, pod["metadata"]["name"], (pod,), references)
             continue
         # A StatefulSet adds each pod's claims, which hold its data.
         of_pods = (found for pod in own if kind == STATEFUL_SET for found in pod_references(pod["spec"], namespace))
         claims = (reference for reference in of_pods if reference.kind == CLAIM)
-        yield Workload(kind, namespace, name, tuple(own), (*pod_references(template, namespace), *claims))
+        yield Workload(kind, namespace, name, tuple(own), (*_needs(cluster, template, namespace), *claims))
 
 
 def list_config_maps(cluster: Cluster, plan: Plan) -> tuple[tuple[str, str], ...]:
@@ -95,7 +95,47 @@ def _read_template(cluster: Cluster, kind: str, namespace: str, name: str) -> Ku
             found = [item for item in cluster.items(collection) if item["metadata"]["name"] == name]
         elif kind in (DEPLOYMENT, "DaemonSet"):
             found = [cluster.get(f"{collection}/{name}")]
-    return found[0]["spec"]["template"]["spec"] if found else None
+    if not found:
+        return None
+    # The controller replaces a volume that has a claim template's name. CockroachDB's manifests all have one.
+    replaced = {claim["metadata"]["name"] for claim in found[0]["spec"].get("volumeClaimTemplates") or ()}
+    spec: KubeObject = found[0]["spec"]["template"]["spec"]
+    return spec | {"volumes": [volume for volume in spec.get("volumes") or () if volume["name"] not in replaced]}
+
+
+def _needs(cluster: Cluster, spec: KubeObject, namespace: str) -> tuple[Reference, ...]:
+    """Return the references of a pod spec that its start depends on, and Typha's Service. Raises ApiError."""
+    containers = _containers(spec)
+    mounted = {mount["name"] for container in containers for mount in container.get("volumeMounts") or ()}
+    # The kubelet skips a volume that no container mounts. The scheduler needs every claim.
+    volumes = [each for each in spec.get("volumes") or () if each["name"] in mounted or "persistentVolumeClaim" in each]
+    services = (service for container in containers for service in _typha_service(cluster, container, namespace))
+    return (*pod_references(spec | {"volumes": volumes}, namespace), *services)
+
+
+def _containers(spec: KubeObject) -> tuple[KubeObject, ...]:
+    return (*(spec.get("initContainers") or ()), *(spec.get("containers") or ()))
+
+
+def _typha_service(cluster: Cluster, container: KubeObject, namespace: str) -> Iterator[Reference]:
+    """Yield the Service in which Felix looks up Typha's addresses when it starts. It exits if there are none."""
+    name = _variable(cluster, container, namespace, "FELIX_TYPHAK8SSERVICENAME")
+    if name and name.lower() != "none":
+        place = _variable(cluster, container, namespace, "FELIX_TYPHAK8SNAMESPACE")
+        if place is not None:
+            yield Reference(SERVICE, place or "kube-system", name)
+
+
+def _variable(cluster: Cluster, container: KubeObject, namespace: str, name: str) -> str | None:
+    """Return a container's variable, which may come from a ConfigMap; "" if it is not set, None if it is unknown."""
+    variable = {each["name"]: each for each in container.get("env") or ()}.get(name)
+    if variable is None:
+        return ""
+    if source := (variable.get("valueFrom") or {}).get("configMapKeyRef"):
+        with suppress_status(HTTPStatus.FORBIDDEN):  # the ConfigMap is then reported as unseen
+            config_map = read_object(cluster, Reference(CONFIG_MAP, namespace, source["name"])) or {}
+            return (config_map.get("data") or {}).get(source["key"], "" if source.get("optional") else None)
+    return literal_environment(container, namespace).get(name)
 
 
 def pod_references(spec: KubeObject, namespace: str) -> tuple[Reference, ...]:
@@ -109,7 +149,7 @@ def pod_references(spec: KubeObject, namespace: str) -> tuple[Reference, ...]:
             found.append(Reference(kind, "", name))
     for volume in spec.get("volumes") or ():
         found += _volume_references(volume, namespace)
-    for container in (*(spec.get("initContainers") or ()), *(spec.get("containers") or ())):
+    for container in _containers(spec):
         found += _environment_references(container, namespace)
     return tuple(reference for reference in dict.fromkeys(found) if (reference.kind, reference.name) not in _PROVIDED)
 
@@ -133,10 +173,6 @@ def _environment_references(container: KubeObject, namespace: str) -> Iterator[R
         for field, kind in _SOURCES.items():
             if (source := value.get(f"{field}KeyRef") or value.get(f"{field}Ref")) and not source.get("optional"):
                 yield Reference(kind, namespace, source["name"], source.get("key", ""))
-    # Felix looks up Typha's addresses when it starts, and exits if there are none.
-    variables = literal_environment(container, namespace)
-    if (typha := variables.get("FELIX_TYPHAK8SSERVICENAME", "none")) not in ("", "none"):
-        yield Reference(SERVICE, variables.get("FELIX_TYPHAK8SNAMESPACE") or "kube-system", typha)
 
 
 class Lookup:

@@ -35,9 +35,14 @@ GONE = 'MountVolume.SetUp failed for volume "certs" : secret "cockroachdb.node" 
 NEW_RULES = ("configmaps", "serviceaccounts", "persistentvolumeclaims", "priorityclasses", "runtimeclasses")
 
 
+def mounts(*volumes):
+    return {"volumeMounts": [{"name": volume["name"], "mountPath": f"/{volume['name']}"} for volume in volumes]}
+
+
 def design(objects=None, *, container=None, **spec):
     """The base case with this pod template. `objects` is a patch to the cluster east."""
-    containers = [{"name": "cockroachdb", "image": "cockroachdb/cockroach:v25.2.0"} | (container or {})]
+    database = {"name": "cockroachdb", "image": "cockroachdb/cockroach:v25.2.0"}
+    containers = [database | mounts(*spec.get("volumes", ())) | (container or {})]
     common = {
         "StatefulSet <ns>/cockroachdb": {"spec": {"template": {"spec": {"containers": containers} | spec}}},
         SETTINGS: {"data": {"text": "hunter2"}, "binaryData": {"binary": ""}},
@@ -134,6 +139,61 @@ def test_objects_that_no_start_depends_on_are_ignored():
     assert Run(design(**spec, priorityClassName="system-node-critical")).verdict().outcome.value == "met"
 
 
+@pytest.mark.parametrize("claim", ["datadir", ""], ids=["chart and guide", "operator"])
+def test_a_claim_template_replaces_the_volume_of_its_name(claim):
+    verdict = Run(design(volumes=[{"name": "datadir", "persistentVolumeClaim": {"claimName": claim}}])).verdict()
+    assert (verdict.outcome.value, verdict.remarks) == ("met", ())
+
+
+@pytest.mark.parametrize(
+    ("volume", "outcome"), [(CERTS, "met"), ({"name": "v", "persistentVolumeClaim": {"claimName": "gone"}}, "violated")]
+)
+def test_of_the_volumes_that_no_container_mounts_only_claims_count(volume, outcome):
+    run = Run(design({NODE_SECRET: None}, volumes=[volume], container=mounts()))
+    assert run.verdict().outcome.value == outcome
+
+
+def test_a_volume_that_only_an_init_container_mounts_counts():
+    spec = {"volumes": [CERTS], "initContainers": [{"name": "copy"} | mounts(CERTS)]}
+    assert Run(design({NODE_SECRET: None}, container=mounts(), **spec)).verdict().outcome.value == "violated"
+
+
+def with_typha_in_config_map(value):
+    source = {"configMapKeyRef": {"name": "calico-config", "key": "typha_service_name"}}
+    container = {"name": "a", "env": [{"name": "FELIX_TYPHAK8SSERVICENAME", "valueFrom": source}]}
+    objects = {
+        "Deployment kube-system/calico-node": {
+            "spec": {"replicas": 1, "template": {"spec": {"containers": [container]}}}
+        },
+        "ConfigMap kube-system/calico-config": {"data": {"typha_service_name": value}},
+    }
+    return Run(design(objects), Tier.PROBES)
+
+
+@pytest.mark.parametrize(
+    ("value", "missing"),
+    [("calico-typha", ["east: Service kube-system/calico-typha"]), ("kube-dns", []), ("none", []), ("", [])],
+)
+def test_the_service_of_typha_may_be_named_in_a_config_map(value, missing):
+    verdict = with_typha_in_config_map(value).verdict("MESH-CP-001")
+    assert ([finding.subject for finding in verdict.violations], verdict.remarks) == (missing, ())
+
+
+def test_a_forbidden_config_map_leaves_the_service_of_typha_unverified():
+    run = with_typha_in_config_map("calico-typha")
+    get = run.east.get
+
+    def refuse(path):
+        if path.endswith("/calico-config"):
+            raise ApiError("east", path, HTTPStatus.FORBIDDEN, "refused")
+        return get(path)
+
+    run.east.get = refuse
+    verdict = run.verdict("MESH-CP-001")
+    assert verdict.outcome.value == "met"
+    assert "ConfigMap kube-system/calico-config" in verdict.remarks[0]
+
+
 def test_a_deleted_claim_that_its_pod_still_holds_is_a_violation():
     run = Run(design(), Tier.PROBES)
     run.object("PersistentVolumeClaim", "datadir-cockroachdb-1")["metadata"]["deletionTimestamp"] = (
@@ -145,7 +205,8 @@ def test_a_deleted_claim_that_its_pod_still_holds_is_a_violation():
 @pytest.mark.parametrize(("errors", "outcome"), [({}, "met"), ({"statefulsets": HTTPStatus.FORBIDDEN}, "violated")])
 def test_the_template_decides_and_else_the_pod(errors, outcome):
     run = Run(design(), errors=errors)
-    run.object("Pod", "cockroachdb-0")["spec"]["volumes"] = [{"name": "old", "configMap": {"name": "pruned"}}]
+    spec, old = run.object("Pod", "cockroachdb-0")["spec"], {"name": "old", "configMap": {"name": "pruned"}}
+    spec.update(volumes=[old], containers=[spec["containers"][0] | mounts(old)])
     assert run.verdict().outcome.value == outcome
 
 
@@ -160,7 +221,12 @@ def test_a_workload_that_is_down_is_left_to_the_check_of_its_pods():
     ("requirement", "name", "spec", "missing"),
     [
         ("NET-DNS-004", "coredns", {"serviceAccountName": "coredns"}, "ServiceAccount kube-system/coredns"),
-        ("MESH-CP-001", "calico-typha", {"volumes": [CONFIG]}, "ConfigMap kube-system/settings"),
+        (
+            "MESH-CP-001",
+            "calico-typha",
+            {"volumes": [CONFIG], "containers": [{"name": "a"} | mounts(CONFIG)]},
+            "ConfigMap kube-system/settings",
+        ),
         (
             "MESH-CP-001",
             "calico-node",
