@@ -50,6 +50,7 @@ jobs:
       - name: Verify
         env:
           KUBECONFIG_DATA: ${{ secrets.MESHPROOF_KUBECONFIG }}
+          DATABASE_CERTS_DATA: ${{ secrets.DATABASE_CERTS }}
           SIGNING_KEY_DATA: ${{ secrets.SIGNING_KEY }}
           MESHPROOF_ALLURE: "true"
           MESHPROOF_S3: ${{ vars.MESHPROOF_S3 }}
@@ -58,11 +59,16 @@ jobs:
           umask 077
           export KUBECONFIG="$RUNNER_TEMP/kubeconfig"
           printenv KUBECONFIG_DATA >"$KUBECONFIG"
+          if [ -n "$DATABASE_CERTS_DATA" ]; then
+            export HOME="$RUNNER_TEMP/home" # so that the key does not outlast the job on a self-hosted runner
+            mkdir -p ~/.meshproof/certs
+            printenv DATABASE_CERTS_DATA | base64 -d | tar -xzC ~/.meshproof/certs
+          fi
           if [ -n "$SIGNING_KEY_DATA" ]; then
             export MESHPROOF_SIGNING_KEY="$RUNNER_TEMP/signing-key"
             printenv SIGNING_KEY_DATA >"$MESHPROOF_SIGNING_KEY"
           fi
-          unset KUBECONFIG_DATA SIGNING_KEY_DATA
+          unset KUBECONFIG_DATA DATABASE_CERTS_DATA SIGNING_KEY_DATA
           # The job fails if one of these questions is not fully tested. The file from `init` allows all four.
           # Add ports if `meshproof doctor` shows that your access allows it, and survival if the job may inject outages.
           exec meshproof nightly prod.yaml --retain 14 --require-answers=routes,pods,mtu,dns

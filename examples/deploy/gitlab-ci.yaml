@@ -19,6 +19,10 @@ meshproof:
     - pip install -c vendor/meshproof/requirements.txt './vendor/meshproof[aws,capture,figures]'
   script:
     - |
+      if [ -n "${DATABASE_CERTS:-}" ]; then
+        (umask 077 && mkdir -p ~/.meshproof/certs)
+        base64 -d "$DATABASE_CERTS" | tar -xzC ~/.meshproof/certs
+      fi
       if [ -n "${SIGNING_KEY:-}" ]; then
         chmod 600 "$SIGNING_KEY"
         echo >>"$SIGNING_KEY" # OpenSSH requires a final newline

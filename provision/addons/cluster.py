@@ -184,7 +184,7 @@ class AddonCluster:
 
         Replacing the CA would disconnect the components that are running.
         """
-        if self.secret(namespace, name).get("ca.crt") not in (None, ca_file.read_bytes()):
+        if "ca.crt" in self.secret(namespace, name) and not self.has_ca(namespace, name, ca_file):
             raise ProvisionError(
                 f"Secret {namespace}/{name} holds another CA",
                 expected=f"the certificate in {ca_file}",

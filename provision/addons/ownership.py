@@ -36,7 +36,10 @@ def check_ownership(cluster: AddonCluster, selected: Collection[Addon]) -> None:
         database = database_of(cluster.plan)
         namespace = database.namespace(cluster.region.name)
         if not cluster.has_ca(namespace, database.node_secret, certs / DATABASE_CA):
-            _has_own_release(cluster, "cockroachdb", cockroachdb.CHART, namespace)
+            is_ours = _has_own_release(cluster, "cockroachdb", cockroachdb.CHART, namespace)
+            cluster.require_same_ca(namespace, database.node_secret, certs / DATABASE_CA)
+            if not is_ours:
+                _require_no_database(cluster, namespace, (database.node_secret, database.client_secret))
 
 
 def _has_own_release(cluster: AddonCluster, addon: Addon, chart: Chart, namespace: str) -> bool:
@@ -61,6 +64,22 @@ def _require_no_cni(cluster: AddonCluster) -> None:
                 observed=f"DaemonSet {metadata['namespace']}/{metadata['name']}",
                 remedy="list cni in addons.skip, or remove that CNI first",
             )
+
+
+def _require_no_database(cluster: AddonCluster, namespace: str, secrets: Collection[str]) -> None:
+    """Raise if CockroachDB or its keys are there without the release, as from manifests or an operator."""
+    found = [f"Secret {namespace}/{name}" for name in secrets if cluster.secret(namespace, name)]
+    found += [
+        f"pod {namespace}/{pod['metadata']['name']}"
+        for pod in cluster.get("pods", "-n", namespace).get("items", ())
+        if any("cockroach" in container["image"] for container in pod["spec"]["containers"])
+    ]
+    if found:
+        raise ProvisionError(
+            "the cluster has a CockroachDB that meshproof did not install; nothing was changed",
+            observed=found[0],
+            remedy="list cockroachdb in addons.skip",
+        )
 
 
 def _has_our_bgp_configuration(cluster: AddonCluster) -> bool:

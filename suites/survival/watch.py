@@ -19,6 +19,8 @@ from meshproof.model.verdict import Finding, Findings, GapReason, Outcome, Verdi
 from meshproof.scenarios.watch.watcher import WatchResult
 from meshproof.suites.survival import test_control_plane, test_failover
 
+_DURABILITY = "No acknowledged write is lost (RPO 0), and the history has no consistency anomaly"
+
 
 def watch_catalogue() -> Catalogue:
     """Return the requirements that `meshproof watch` can verify."""
@@ -38,6 +40,9 @@ def watch_verdicts(fleet: Fleet, result: WatchResult, expected_loss: str | None)
         verdicts["DB-SURV-005"] = _check_durability(plan, record, record.checked)
     elif plan.database and (pods := _check_service(plan, result)).outcome is Outcome.VIOLATED:
         verdicts["OPS-WATCH-003"] = pods  # without a login, the pods can show harm but not its absence
+    if plan.database and not (record.checked or fleet.database or "database.access" in plan.scope.exclude):
+        gap = Finding("the database", "a SQL login", "no write was made; set database.access in the environment file")
+        verdicts["DB-SURV-005"] = conclude(expected=_DURABILITY, examined=0, gaps=[gap])
     if expected_loss:
         verdicts["OPS-WATCH-004"] = loss = _check_loss(record, expected_loss)
         if record.checked:
@@ -151,7 +156,7 @@ def _check_downtime(totals: Totals, service: Service, budget: timedelta) -> Verd
 def _check_durability(plan: Plan, record: Outage, checked: CheckedHistory) -> Verdict:
     violations, gaps = history_findings([record])
     return conclude(
-        expected="No acknowledged write is lost (RPO 0), and the history has no consistency anomaly",
+        expected=_DURABILITY,
         examined=checked.acknowledged,
         violations=violations,
         gaps=gaps + final_read_gaps(plan, record),

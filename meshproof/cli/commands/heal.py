@@ -29,7 +29,7 @@ def heal(name: str | None, list_only: bool, dry_run: bool) -> None:
     """Undo the outages, and delete the probe pods and the SQL database, that a killed run left behind.
 
     With the environment FILE, this works on any machine. With the NAME of an environment or lab, it reads only this
-    machine's journals, and drops no database. The exit code is 0 only if nothing is left and the pods are Ready.
+    machine's journals, and drops no database. The exit code is 0 only if no outage is left and the pods are Ready.
     """
     if list_only and name is not None:
         raise click.UsageError(f"--list reads only this machine's journals, and cannot examine {name}.")

@@ -111,6 +111,8 @@ def _login(folder: Path, output: Path) -> dict[str, str]:
         raise ProvisionError(f"{folder} has no {', '.join(missing)}", where="--certs-dir", remedy=remedy)
     if not folder.is_absolute():  # a path in the file starts at the file's directory
         folder = Path(os.path.relpath(folder.resolve(), output.resolve().parent))
+    elif folder.is_relative_to(home := os.path.expanduser("~")):  # noqa: PTH111 - Path.home raises if there is none
+        folder = "~" / folder.relative_to(home)  # CI has another home directory
     return {"user": user} | {key: str(folder / name) for key, name in files.items()}
 
 

@@ -12,6 +12,7 @@ from typing import Any
 import click
 
 from meshproof.cli.pytest_runner import PASS_THROUGH, pytest_command
+from meshproof.private_files import GITIGNORE
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.extras import require_extra
 from meshproof.provision.provider import resolve_environment
@@ -90,7 +91,9 @@ def _publish(
     for folder in runs:
         # A job that was killed before it could publish has left no note, and neither has version 0.3.0.
         is_due = _awaits_upload(folder, default=bool(s3) and folder in expired and (folder / CHECKSUMS).exists())
-        if is_due and not (s3 and _attempt(partial(_upload, folder, s3))):
+        if is_due and not (folder / GITIGNORE).exists():  # 0.3.0 stored outside.command, and payload in captures
+            click.echo(f"kept, because a run of 0.3.0 can hold secrets; upload or delete it: {folder}", err=True)
+        elif is_due and not (s3 and _attempt(partial(_upload, folder, s3))):
             click.echo(f"kept, because it is not uploaded: {folder}", err=True)
         elif folder in expired:
             shutil.rmtree(folder)

@@ -1,11 +1,13 @@
 """The scripts of the CI templates, as two consecutive nights on an unchanged lab."""
 
 import os
+import shutil
 import subprocess
 import sys
 
 import yaml
 
+from meshproof.lab.database.certificates import database_access
 from meshproof.reporting.loader import load_run
 from tests.paths import ROOT
 
@@ -15,6 +17,12 @@ REQUIREMENTS = ("NET-ROUTE-005", "NET-ROUTE-008", "NET-ADDR-005", "NET-MTU-001",
 def test_unchanged_mesh_has_no_drift(lab, meshproof, tmp_path):
     document = yaml.safe_load(lab.folder.environment.read_text())
     del document["provider"], document["kubeconfig"]
+    login, certs = database_access(lab.folder.pki), tmp_path / "workstation"
+    certs.mkdir()
+    for setting, name in {"ca_file": "ca.crt", "certificate": "client.root.crt", "key": "client.root.key"}.items():
+        shutil.copy(getattr(login, setting), certs / name)
+        document["database"]["access"][setting] = f"~/.meshproof/certs/{name}"
+    subprocess.run(["bash", "-ec", "tar -cz ca.crt client.* | base64 >../certs-secret"], cwd=certs, check=True)
     (tmp_path / "prod.yaml").write_text(yaml.safe_dump(document))
     (tmp_path / "meshproof").write_text(f'#!/bin/sh\nPYTHONPATH="{ROOT}" exec "{sys.executable}" -m meshproof "$@"')
     (tmp_path / "meshproof").chmod(0o755)
@@ -30,6 +38,8 @@ def test_unchanged_mesh_has_no_drift(lab, meshproof, tmp_path):
         "GITHUB_OUTPUT": "output",
         "KUBECONFIG_DATA": lab.folder.verifier_kubeconfig.read_text(),
         "MESHPROOF_KUBECONFIG": lab.folder.verifier_kubeconfig,
+        "DATABASE_CERTS_DATA": (tmp_path / "certs-secret").read_text(),
+        "DATABASE_CERTS": tmp_path / "certs-secret",
         "SIGNING_KEY_DATA": key.read_text(),
         "SIGNING_KEY": key,
         "MESHPROOF_S3": "",

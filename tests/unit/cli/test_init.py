@@ -505,6 +505,16 @@ def test_certs_dir_enables_the_sql_checks(clusters, capsys):
     assert "scope" not in draft
 
 
+def test_certs_dir_in_the_home_directory_works_for_another_user(clusters, monkeypatch):
+    for cluster in clusters:
+        database(cluster)
+    monkeypatch.setenv("HOME", str(home := Path("home").absolute()))
+    (certs := home / ".meshproof/certs").mkdir(parents=True)
+    for name in ("ca.crt", "client.root.crt", "client.root.key"):
+        (certs / name).touch()
+    assert init(f"--certs-dir={certs}")["database"]["access"]["key"] == "~/.meshproof/certs/client.root.key"
+
+
 def third_by_bgp(cluster):
     calico(cluster)
     for number in {1, 2, 3} - {cluster.number}:

@@ -9,6 +9,7 @@ from meshproof.provision.errors import ProvisionError
 from tests.unit.provision.addon_recorder import Recorder, sample
 
 RELEASES = [("calico", "calico"), ("cilium", "cilium"), ("native", "cockroachdb")]
+DATABASE_POD = {"metadata": {"name": "db-0"}, "spec": {"containers": [{"image": "cockroachdb/cockroach:v25.4.16"}]}}
 
 
 def release(name, **labels):
@@ -30,6 +31,9 @@ def upgraded(recorder, name):
     [
         *((kind, release(name), f"did not install the Helm release .*/{name}") for kind, name in RELEASES),
         ("calico", release("cockroachdb"), "list cockroachdb in addons.skip"),
+        ("calico", {"secret cockroachdb.node": {"data": {"cert": "eA=="}}}, "has a CockroachDB that meshproof did not"),
+        ("calico", {"secret cockroachdb.node": {"data": {"ca.crt": "eA=="}}}, "holds another CA"),
+        ("calico", {"pods": {"items": [DATABASE_POD]}}, "pod .*/db-0"),
         ("calico", daemonset("calico-node"), "DaemonSet kube-system/calico-node"),
         ("cilium", daemonset("aws-node"), "DaemonSet kube-system/aws-node"),
     ],

@@ -18,7 +18,7 @@ from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.read import ApiObject, snapshot_from
 from meshproof.analysis.policy.undeclared.search import UndeclaredFlows, find_undeclared_flows
 from meshproof.cli.main import main
-from meshproof.model.facts import Addressing, LabelledNamespace, Policies, PolicyEndpoint, PolicyObject
+from meshproof.model.facts import Addressing, Inventory, LabelledNamespace, Policies, PolicyEndpoint, PolicyObject
 from meshproof.model.plan import PolicyPlan
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.calico.addressing import read_pool
@@ -219,7 +219,9 @@ def policy_facts(kind):
 def test_policy_meets_the_requirements_on_objects(kind, number):
     """NET-POL-016 and 022, the other two that send no probe, need a policy engine and an API server."""
     plan, policies = policy_facts(kind)
-    outcome, reason = judge(f"NET-POL-{number:03}", plan, SimpleNamespace(policies=policies))
+    outcome, reason = judge(
+        f"NET-POL-{number:03}", plan, SimpleNamespace(policies=policies, inventory=Inventory((), (), ()))
+    )
     assert outcome == ("not-applicable" if number == 19 and kind != "cilium" else "met"), reason
     assert f'"{sample(kind).probes.namespace}"' not in "".join(
         json.dumps(json.loads(policy.document)["spec"]) for policy in policies.objects

@@ -27,6 +27,7 @@ from tests.unit.scenarios.survival.virtual_time import Thread, virtual_time
 
 FLEET = Fleet(PLAN, "model", (), frozenset({Capability.DATABASE}))
 NETWORK_ONLY = Fleet(replace(PLAN, database=None), "model", (), frozenset())
+WITHOUT_SQL = replace(PLAN, scope=replace(PLAN.scope, exclude=("database.access",)))
 TCP, DNS, SQL, LOSS = (f"OPS-WATCH-00{number}" for number in range(1, 5))
 
 
@@ -158,7 +159,12 @@ def test_nxdomain_for_a_running_database_is_downtime(world, monkeypatch):
     alter_samples(
         monkeypatch, lambda sample: replace(sample, code="NXDOMAIN", addresses=0) if hasattr(sample, "code") else sample
     )
-    assert world.watch(fleet=replace(NETWORK_ONLY, plan=PLAN)) == {DNS: "violated"}
+    assert world.watch(fleet=replace(NETWORK_ONLY, plan=WITHOUT_SQL)) == {DNS: "violated"}
+
+
+@pytest.mark.parametrize(("plan", "unmet"), [(PLAN, {"DB-SURV-005": "inconclusive"}), (WITHOUT_SQL, {})])
+def test_a_database_without_a_login_passes_only_if_that_is_excluded(world, plan, unmet):
+    assert world.watch(20, fleet=replace(NETWORK_ONLY, plan=plan)) == unmet
 
 
 @pytest.mark.parametrize(
@@ -183,7 +189,7 @@ def test_unavailable_ranges_are_downtime_without_a_canary(world, until, unmet):
     assert world.watch() == unmet
 
 
-@pytest.mark.parametrize("fleet", [FLEET, replace(NETWORK_ONLY, plan=PLAN)], ids=["login", "no login"])
+@pytest.mark.parametrize("fleet", [FLEET, replace(NETWORK_ONLY, plan=WITHOUT_SQL)], ids=["login", "no login"])
 def test_a_region_whose_pods_never_return_is_worse_than_the_start(world, fleet):
     world.lose(OutageMode.PODS, until=None)
     assert world.watch(20, fleet=fleet) == {SQL: "violated"}
