@@ -59,7 +59,7 @@ def _finding(workload: WorkloadNeeds, reference: Reference, fault: str) -> Findi
         effects=(),
         controls=(),  # the traffic of running pods says nothing about their next start
         advice=NextCheck(
-            f"Find out whether the {reference.kind} or the reference was changed. Restart no pod until they agree.",
+            f"Find out whether the {reference.kind} or the reference was changed. Until they agree, no pod can start.",
             Kubectl(workload.region, ("describe", reference.resource, reference.name), reference.namespace),
         ),
     )

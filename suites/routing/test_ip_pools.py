@@ -202,7 +202,7 @@ def _other_cidr(
     names = format_alternatives(pool.name for pool in suspects)
     advice = NextCheck(
         f"Check whether the IPPool {names} in {region} is meant for {cidr}, "
-        f"which the environment file and the pools of {format_list(agreeing)} have. If so, replace it; else add one."
+        f"which the environment file and the pools of {format_list(agreeing)} have."
     )
     if len(alike) != 1:
         return replace(finding, advice=advice)
