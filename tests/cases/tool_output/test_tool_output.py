@@ -45,7 +45,8 @@ class Recording:
         self.plan = recorded(Fleet, self.folder / "fleet.json").plan
 
     def __getattr__(self, family):
-        return recorded(families()[family].kind, facts_file(self.folder / "facts", family))
+        kind, path = families()[family].kind, facts_file(self.folder / "facts", family)
+        return kind() if family == "references" and not path.exists() else recorded(kind, path)  # it is optional
 
     def judge(self, requirement):
         absent = ["bgp" if "cilium" in self.folder.name else "cilium"]

@@ -43,7 +43,7 @@ def test_each_collection_is_listed_once(mesh, network):
         assert not [path for path, *_ in lists if path.endswith(("/db/pods", "/db/networkpolicies"))]
 
 
-def test_policies_may_be_readable_only_in_the_namespace_of_the_database(mesh):
+def test_policies_may_be_readable_only_in_the_namespace_of_the_database(mesh, capsys):
     def items(path, listed=mesh[0].items, **query):
         if path == POLICIES:
             raise ApiError("east", f"GET {path}", 403, "no")
@@ -52,13 +52,15 @@ def test_policies_may_be_readable_only_in_the_namespace_of_the_database(mesh):
     mesh[0].items = items
     mesh[1].objects["networkpolicies"].clear()
     assert "policy" in init()
+    assert capsys.readouterr().err.count("found no network policy that selects the database pods") == 1
 
 
-def test_a_policy_of_another_namespace_is_not_the_databases(mesh):
+def test_a_policy_of_another_namespace_is_not_the_databases(mesh, capsys):
     for cluster in mesh:
         cluster.objects["networkpolicies"].clear()
         cluster.add("networkpolicies", "shop/all", meta={"annotations": {"meshproof/policy-intent": "{"}})
-    assert "policy" not in init()
+    assert init()
+    assert capsys.readouterr().err.count("found no network policy that selects the database pods") == len(mesh)
 
 
 @pytest.mark.parametrize(

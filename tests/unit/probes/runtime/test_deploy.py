@@ -304,6 +304,7 @@ def test_remedy_uses_calico_namespace(mesh, cluster, calico_pods, namespace, pyt
     file, applied = str(pytestconfig.rootpath / "examples/environments/aws-calico.yaml"), []
     monkeypatch.setattr("meshproof.cli.commands.access.administrator", lambda _handle: nullcontext(cluster))
     monkeypatch.setattr("meshproof.cli.commands.access.read_policies", lambda _clusters: Policies((), ()))
+    monkeypatch.setattr("meshproof.cli.commands.access.list_config_maps", lambda _cluster, _plan: ())
     monkeypatch.setattr(rbac, "serves_admission_policies", bool)
     monkeypatch.setattr(rbac, "apply", lambda _cluster, _installation, objects: applied.extend(objects) or [])
     assert main([word.replace("FILE", file) for word in remedy.split()[1:]]) == 0
