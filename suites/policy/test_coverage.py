@@ -9,8 +9,8 @@ from meshproof import ClusterRef, PodRef, RegionRef, requirement
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.calico.network_sets import admitted_sets
 from meshproof.analysis.policy.conformance.closed_world import evaluate_undeclared_flows
-from meshproof.analysis.policy.conformance.deciders import policy_setting
-from meshproof.analysis.policy.conformance.observed import database_endpoints, database_pods, intent_of, planned_pod
+from meshproof.analysis.policy.conformance.misdirected import wrong_subjects
+from meshproof.analysis.policy.conformance.observed import database_endpoints, database_pods, intent_of
 from meshproof.analysis.policy.conformance.required import required_connections
 from meshproof.analysis.policy.decide import unmodelled_policies
 from meshproof.analysis.policy.model import (
@@ -21,7 +21,7 @@ from meshproof.analysis.policy.model import (
     PolicySnapshot,
 )
 from meshproof.analysis.policy.read import ApiObject, snapshot_from, snapshot_of
-from meshproof.analysis.policy.scope import SUBJECT_FIELDS, misdirected_policies, regionless_name
+from meshproof.analysis.policy.scope import regionless_name
 from meshproof.analysis.policy.selection import selected_directions
 from meshproof.analysis.policy.sets import address_number, dual_stack_set
 from meshproof.analysis.policy.undeclared.allowed import find_validation_error
@@ -138,29 +138,18 @@ class _DatabaseSelection:
         uncovered = format_list(direction.value for direction in missing)
         is_absent = not local and not self.snapshot.ignored and not self._may_be_omitted(region)
         is_absent = is_absent and bool(self.snapshot.policies)
+        subjects = (setting for _, setting in wrong_subjects(self.plan, self.policies, region))
         violation = Finding(
             ClusterRef(region),
             f"{_directions(self.plan)} policy that selects the database pods of {region}",
             self._describe_mismatch(local, pod) or f"no policy selects the database pod {pod.name} for {uncovered}",
             cause="policies are not replicated between clusters" if is_absent else None,
-            setting=self._staged_policy(pod, missing) or self._wrong_subject(pod),
+            setting=self._staged_policy(pod, missing) or next(subjects, None),
             refutes=None if Direction.INGRESS in missing else (),
         )
         if violation.setting:
             return Findings(violations=[violation])
         return Findings(violations=[self._with_policy_step(pod, violation)])
-
-    def _wrong_subject(self, pod: Endpoint) -> Setting | None:
-        """Return the selector of a policy that is meant for the pod but misses it, unless the pod is mislabelled."""
-        if not planned_pod(self.plan, pod.cluster).labels.items() <= pod.labels.items():
-            return None
-        misdirected = misdirected_policies(self.plan, self.policies, self.snapshot)
-        for policy in _enforced_policies(self.snapshot, pod.cluster):
-            if policy in misdirected and (subject := _subject_fields(policy)):
-                (path, value), *others = subject
-                effect = " and ".join([f"is {value}", *(f"{other} is {text}" for other, text in others)])
-                return policy_setting(policy, path, effect=f"{effect}, which matches no database pod", is_root=True)
-        return None
 
     def _with_policy_step(self, pod: Endpoint, violation: Finding) -> Finding:
         """Return a missing-policy violation with `SetupStep.POLICY` as the setup step to correct.
@@ -264,17 +253,6 @@ class _DatabaseSelection:
 
 def _enforced_policies(snapshot: PolicySnapshot, region: str) -> list[Policy]:
     return [policy for policy in snapshot.policies if policy.cluster == region and policy.kind not in STAGED]
-
-
-def _subject_fields(policy: Policy) -> list[tuple[str, str]]:
-    """Return (path, value) of the fields by which a policy selects its pods."""
-    prefix = "spec" if len(policy.specs) == 1 else "specs[*]"
-    return [
-        (f"{prefix}.{field}", f"`{value if isinstance(value, str) else json.dumps(value)}`")
-        for spec in policy.specs
-        for field in (*SUBJECT_FIELDS, "namespaceSelector", "serviceAccountSelector")
-        if (value := spec.get(field))
-    ]
 
 
 def _required_directions(plan: Plan) -> tuple[Direction, ...]:

@@ -8,12 +8,16 @@ from pathlib import Path
 import pytest
 
 from meshproof.analysis.drift.compare import OUT_OF_SCOPE, Snapshot, compare
+from meshproof.analysis.policy.conformance.observed import FlowResult, resolve_trials
+from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.analysis.policy.scope import restrict_policies
 from meshproof.model.facts import Policies, PolicyObject
 from meshproof.model.fleet import Fleet
+from meshproof.model.plan import DATABASE
 from meshproof.provision.addons.policy import kubernetes_policy, policies
 from meshproof.storage.facts import read_facts, write_facts
 from meshproof.suites.policy import test_coverage as coverage
+from tests.cases.isolation import test_denied_connections as isolation
 from tests.cases.replays import replay_in_process
 from tests.paths import ROOT
 
@@ -115,6 +119,63 @@ def test_every_kind_of_policy_is_named(cni, field, everywhere):
         (region, NAME, f"spec.{field}") for region in regions
     ]
     assert all("cockroachbd" in each.cause and each.advice is None for each in findings)
+
+
+DEFAULT_DENY = {
+    "calico": {"order": 9000, "selector": "app == 'cockroachdb'", "types": ["Ingress", "Egress"]},
+    "kubernetes": {"podSelector": {"matchLabels": {"app": "cockroachdb"}}, "policyTypes": ["Ingress", "Egress"]},
+}
+
+
+def beside_default_deny(recording, kind, field):
+    mesh = isolation.Mesh(recording)
+    version = "crd.projectcalico.org/v1" if kind == "calico" else "networking.k8s.io/v1"
+    mesh.add(version, "NetworkPolicy", mesh.fleet.plan.database.namespace(mesh.region), DEFAULT_DENY[kind])
+    return mesh.edit(lambda spec: mistype({"spec": spec}, field))
+
+
+def blamed(mesh, requirement):
+    return {(each.setting.name, each.setting.path) for each in mesh.verdict(requirement).violations}
+
+
+@pytest.mark.parametrize(
+    ("recording", "kind", "field"),
+    [(isolation.CALICO, "calico", "selector"), (isolation.CILIUM, "kubernetes", "endpointSelector")],
+)
+def test_a_default_deny_is_not_blamed_for_the_subject_of_another_policy(recording, kind, field):
+    mesh = beside_default_deny(recording, kind, field)
+
+    assert blamed(mesh, isolation.PEERS) == blamed(mesh, isolation.DNS) == {(NAME, f"spec.{field}")}
+
+
+def test_the_screen_names_the_selector_beside_a_default_deny(tmp_path):
+    mesh = beside_default_deny(isolation.CALICO, "calico", "selector")
+    folder = shutil.copytree(HEALTHY["calico"], tmp_path / "run", ignore=shutil.ignore_patterns("manifest.json"))
+    write_facts(folder / "facts/policies.json.gz", mesh.policies)
+
+    report = replay_in_process(folder, tmp_path / "reports")
+
+    screen = " ".join(" ".join(report["screen"]).split())
+    assert f'GlobalNetworkPolicy {NAME} in {mesh.region}: spec.selector is `app == "cockroachbd"' in screen
+    assert (report["root_cause"]["fix"], report["other_causes"]) == (None, [])
+
+
+def test_a_denied_probe_names_the_selector_too():
+    mesh = beside_default_deny("recordings/real-calico", "calico", "selector")
+    enforcement = mesh.facts["enforcement"]
+    predictor = PolicyPredictor(mesh.fleet.plan, mesh.policies, enforcement.participants)
+    flows = resolve_trials(enforcement.participants, enforcement.trials)
+    needed = [flow for flow in flows if flow.between(DATABASE, DATABASE) and flow.result is FlowResult.PASSED]
+
+    settings = [predictor.denying_setting(flow) for flow in needed if predictor.denies(flow)]
+
+    assert {(setting.name, setting.path) for setting in settings} == {(NAME, "spec.selector")}
+
+
+def test_a_subject_is_not_blamed_if_its_policy_would_not_allow_the_connection():
+    mesh = beside_default_deny(isolation.CALICO, "calico", "selector").edit(lambda spec: spec.update(egress=[]))
+
+    assert blamed(mesh, isolation.DNS) == {("added", "spec.egress")}
 
 
 def test_a_counterpart_is_known_by_its_name_alone():

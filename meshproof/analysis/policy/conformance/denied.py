@@ -118,7 +118,7 @@ def _setting(connection: DeniedConnection, ports: str, required: RequiredConnect
         traffic = f"{ports} {'from' if is_ingress else 'to'} {peers.description}"
     elif peers.kind is PeerKind.MEMBER and peers.role != DATABASE:
         traffic += f", such as {peer.namespace}/{peer.name}"
-    return deciders.denying_policy(required.snapshot, denial, traffic)
+    return required.denying_subject(connection) or deciders.denying_policy(required.snapshot, denial, traffic)
 
 
 def _may_lack_identity(connection: DeniedConnection, required: RequiredConnections) -> bool:

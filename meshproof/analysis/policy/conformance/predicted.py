@@ -16,6 +16,7 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.calico.evaluation import SPECIAL_PORTS
 from meshproof.analysis.policy.cluster_dns import DNS_PORT, DNS_PROTOCOLS, Resolver, dns_servers, resolver_at
 from meshproof.analysis.policy.conformance import deciders
+from meshproof.analysis.policy.conformance.misdirected import denying_subject
 from meshproof.analysis.policy.conformance.observed import (
     FlowResult,
     ObservedFlow,
@@ -290,6 +291,7 @@ class PolicyPredictor:
     def denying_setting(self, flow: ObservedFlow) -> Setting | None:
         """Return the policy rule or the Calico tier that denies a flow which another rule would otherwise allow.
 
+        If that rule's policy misses the database pods, return its selector instead.
         Return None if no rule would allow the flow: the fault is then the missing allow rule, not the default deny.
         """
         decision = self.decide(flow)
@@ -297,6 +299,14 @@ class PolicyPredictor:
             return None
         is_ingress = decision.egress.allowed
         region, denial = (flow.target.region, decision.ingress) if is_ingress else (flow.source.region, decision.egress)
+
+        def allows(evaluator: Evaluator) -> bool:
+            other = self._decide(flow, evaluator)
+            return other is not None and (other.ingress if is_ingress else other.egress).allowed
+
+        at_database = role_of(flow.target if is_ingress else flow.source) == DATABASE
+        if at_database and (subject := denying_subject(self.plan, self._policies, self._snapshot, region, allows)):
+            return subject
         policy = deciders.policy_of(self._snapshot, region, denial.decider)
         if policy is None and not denial.deciding_tier:
             return None

@@ -12,8 +12,10 @@ from itertools import product
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.cluster_dns import DNS_PROTOCOLS, Resolver, resolver_of
+from meshproof.analysis.policy.conformance.misdirected import denying_subject
 from meshproof.analysis.policy.conformance.observed import database_pods, intent_of
 from meshproof.analysis.policy.conformance.predicted import with_probes_listed
+from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.denial import Denial, DenialFinder
 from meshproof.analysis.policy.dns_rules import for_queries
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, PolicySnapshot, Protocol
@@ -28,6 +30,7 @@ from meshproof.model.flows import DeclaredFlow, FlowEnd
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.plan import CLIENT, DATABASE, ExternalFlow, Plan, PolicyRole
 from meshproof.model.subjects import RegionRef
+from meshproof.model.verdict import Setting
 
 _ANY_HOST = IPv4Address("192.0.2.1")
 _BOTH_ENDS = (Direction.EGRESS, Direction.INGRESS)
@@ -94,6 +97,18 @@ class RequiredConnections:
         self._new_clients = {region: tuple(self._build_clients(region)) for region in self._regions}
         self.snapshot = self._with_new_clients(observed)
         self._finder = DenialFinder(plan, policies, self.snapshot)
+
+    def denying_subject(self, connection: DeniedConnection) -> Setting | None:
+        """Return the selector of a policy that would allow the connection if it selected the database pods."""
+        denial = connection.denial
+        end = connection.target if denial.direction is Direction.INGRESS else connection.source
+        if end.role != DATABASE:
+            return None
+
+        def allows(evaluator: Evaluator) -> bool:
+            return evaluator.decide_direction(denial.flow, denial.direction).allowed
+
+        return denying_subject(self.plan, self._policies, self.snapshot, denial.pod.cluster, allows)
 
     def denied_from_database(self) -> Iterator[DeniedConnection]:
         """Yield the connections that database pods need to open and that policy denies.
