@@ -78,8 +78,9 @@ requirements:
         Pods on the host network are ignored.
       met: Every block and pod IP lies in `regions[].pod_cidr` of its cluster.
       violated: >-
-        A block or pod IP lies wholly or partly outside that CIDR. Also if a probe pod gets no network in a Calico
-        cluster whose IPPools are all disabled and lie outside that CIDR.
+        A block or pod IP lies wholly or partly outside that CIDR. Or no enabled pool overlaps it, because the cluster's
+        own is disabled or has another CIDR. Also if a probe pod gets no network in a Calico cluster whose IPPools are
+        all disabled and lie outside that CIDR.
       inconclusive: A cluster's inventory, pools or blocks could not be read, or it has no pod or no block.
     next_check: Compare `regions[].pod_cidr` in the environment file with the pool that these addresses came from.
     remedy: >-

@@ -8,11 +8,13 @@ from itertools import combinations
 
 from meshproof import ClusterRef, Finding, NodeRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.policy.cluster_dns import DNS_PORT
+from meshproof.analysis.routing.settings import calico_setting
 from meshproof.analysis.scope import component_of
 from meshproof.model.advice import Fix, FixKind, Kubectl, NextCheck
 from meshproof.model.cidr import covers, find_overlaps, overlaps
 from meshproof.model.facts import (
     Addressing,
+    AddressPool,
     CloudNetworks,
     CloudVpc,
     Inventory,
@@ -37,6 +39,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import Cni, Encapsulation, RegionPlan
 from meshproof.model.setup import Correction, SetupStep
+from meshproof.model.subjects import ObjectRef
 from meshproof.model.verdict import Findings, GapReason
 from meshproof.suites import skips
 
@@ -271,6 +274,8 @@ def test_pod_ips_are_in_pod_cidr(plan: Plan, inventory: Inventory, addressing: A
     cidrs = {region.name: region.pod_cidrs for region in plan.regions}
     blocks = [block for block in addressing.blocks if block.region in cidrs]
     pods = [pod for pod in inventory.pods if pod.ip is not None and not pod.host_network and pod.region in cidrs]
+    differing = [pool for region in plan.regions for pool in _differing_pools(plan, region, addressing)]
+    reported = grouped((pool.region, pool.cidr) for pool in differing)  # their addresses are only the effect
     return conclude(
         expected="every IPAM block and pod IP lies in its cluster's pod CIDR: "
         + format_list((f"{name} {format_list(networks)}" for name, networks in cidrs.items()), limit=8),
@@ -279,8 +284,9 @@ def test_pod_ips_are_in_pod_cidr(plan: Plan, inventory: Inventory, addressing: A
         measured=format_groups((block.region, block.cidr) for block in blocks),
         violations=[
             *_missing_pools(plan, inventory, addressing),
-            *_blocks_outside_cidr(plan, blocks),
-            *_pods_outside_cidr(plan, pods),
+            *(_differing_pool(plan, pool) for pool in differing),
+            *_blocks_outside_cidr(plan, (block for block in blocks if not covers(reported[block.region], block.cidr))),
+            *_pods_outside_cidr(plan, (pod for pod in pods if not covers(reported[pod.region], pod.ip))),
         ],
         gaps=[
             *gap_findings([*inventory.gaps, *addressing.gaps]),
@@ -317,6 +323,42 @@ def _missing_pools(plan: Plan, inventory: Inventory, addressing: Addressing) -> 
             layer=Layer.AVAILABILITY,
             advice=advice,
         )
+
+
+def _differing_pools(plan: Plan, region: RegionPlan, addressing: Addressing) -> list[AddressPool]:
+    """Return a cluster's own pools that are disabled or have another CIDR, if none gives addresses of its pod CIDR."""
+    pools = [pool for pool in addressing.pools if pool.region == region.name and not pool.load_balancer]
+    planned = [pool for pool in pools if overlaps(region.pod_cidrs, pool.cidr)]
+    if plan.cni is Cni.NATIVE or any(pool.allocates_to_pods for pool in planned):
+        return []
+    enabled = [pool for pool in pools if pool.allocates_to_pods]
+    if planned or any(overlaps(plan.pod_cidrs, pool.cidr) for pool in enabled):
+        return planned  # NET-ADDR-005 reports a pool with the pod CIDR of another cluster
+    blocks = [block.cidr for block in addressing.blocks if block.region == region.name]
+    elsewhere = [pool.cidr for pool in addressing.pools if pool.disabled]
+    if not any(covers(region.pod_cidrs, cidr) for cidr in (*blocks, *elsewhere)):
+        return []  # nothing agrees with the file, so it may be the file that is wrong
+    # Outside cluster-pool mode, Cilium's pools only repeat the blocks.
+    return [pool for pool in enabled if plan.cni is Cni.CALICO_BGP or pool.cidr not in blocks]
+
+
+def _differing_pool(plan: Plan, pool: AddressPool) -> Finding:
+    cidrs = format_list(plan.region(pool.region).pod_cidrs)
+    path, effect = "spec.cidr", f"is {pool.cidr}, but the environment file has {cidrs}"
+    if pool.disabled:
+        path, effect = "spec.disabled", f"is true, so no new pod gets an address of {cidrs}"
+    setting = calico_setting(pool.region, "IPPool", pool.name, path=path, effect=effect)
+    return Finding(
+        ObjectRef(pool.region, f"pool {pool.name}, {pool.cidr}"),
+        f"an enabled pool in {cidrs}",
+        "disabled" if pool.disabled else f"outside the pod CIDR {cidrs}",
+        layer=Layer.AVAILABILITY if pool.disabled else None,
+        setting=setting if plan.cni is Cni.CALICO_BGP else None,
+        advice=NextCheck(
+            f"Find out whether the pool {pool.name} of {pool.region} or `regions[].pod_cidr` in the environment file "
+            "was changed. Restart no pod there until they agree."
+        ),
+    )
 
 
 def _blocks_outside_cidr(plan: Plan, blocks: Iterable[IpamBlock]) -> Iterator[Finding]:

@@ -165,7 +165,18 @@ def test_a_missing_pool_explains_the_pods_without_a_sandbox(run):
     assert "get ippools.crd.projectcalico.org" in cause["confirm"]
 
 
-@pytest.mark.parametrize("changes", [None, {"disabled": False}, {"cidr": IPv4Network("192.168.0.0/18")}])
+def test_a_disabled_pool_explains_the_pods_without_a_sandbox(run):
+    def edit(addressing):
+        remote = next(pool for pool in addressing.pools if pool.region == "us-east-1")
+        own = replace(remote, name="own", cidr=IPv4Network("192.168.0.0/18"))
+        return replace(addressing, pools=(*addressing.pools, own))
+
+    (cause,) = failing_causes(run("own-pool-deleted", "NET-ADDR-006 NET-ADDR-013", addressing=edit))
+
+    assert (cause["requirement"], cause["explains"]) == ("NET-ADDR-006", ["NET-ADDR-013"])
+
+
+@pytest.mark.parametrize("changes", [None, {"disabled": False}])
 def test_no_pool_is_missing_if_one_may_be_the_clusters_own(run, changes):
     def edit(addressing):
         others = [pool for pool in addressing.pools if pool.region != "us-east-1"]
