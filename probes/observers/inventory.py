@@ -242,6 +242,8 @@ def read_service(region: str, service: KubeObject, *, resolve: bool = True) -> S
         ports=tuple(port["port"] for port in spec.get("ports") or []),
         node_ports=node_ports,
         balancers=tuple(balancer_addresses(service)[0]) if resolve and not node_ports else (),
+        selector=tuple(sorted((spec.get("selector") or {}).items())),
+        target_ports=tuple(str(port.get("targetPort") or port["port"]) for port in spec.get("ports") or []),
     )
 
 

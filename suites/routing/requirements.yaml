@@ -196,8 +196,9 @@ requirements:
         BGPPeer. Cilium: the Service exposes the port, and every address is a node of that cluster or a non-node
         address, such as a load balancer, that accepts a TCP connection.
       violated: >-
-        An address or port does not match, or a required BGPPeer, address or Service is missing. An address that no node
-        has is an advisory while the clusters are connected through another one and their pods reach each other.
+        An address or port does not match, or a required BGPPeer, address or Service is missing. Or the Service's
+        selector or target port misses the kvstore's Ready pods. An address that no node has is an advisory while the
+        clusters are connected through another one and their pods reach each other.
       inconclusive: >-
         The inventory or peer configuration could not be read, a Calico cluster has no route reflector, or the addresses
         of a connected Cilium endpoint are known only to DNS.

@@ -33,12 +33,15 @@ from meshproof.model.formatting import (
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
-from meshproof.model.verdict import Finding, Findings, Verdict, conclude
+from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude
 
 CLUSTERMESH_APISERVER = "clustermesh-apiserver"
 """The Deployment and Service that expose a cluster's kvstore."""
 
 RECOMMENDED_REPLICAS = 2
+
+ETCD_PORT, ETCD_PORT_NAME = "2379", "etcd"
+"""The kvstore's port in its pods. Cilium's Helm chart has no value that changes it."""
 
 
 @requirement("NET-ROUTE-004", needs=["cilium"])
@@ -354,6 +357,7 @@ def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federati
         found.violations += _wrong_port(inventory, subject, setting, remote)
     exposed = [pod.region for pod in ready_kvstores(inventory)] + [regions[config.remote].name for config in settings]
     found.violations += _missing_services(inventory, dict.fromkeys(exposed))
+    found.violations += _misdirected_services(inventory)
     configured = {setting.region for setting in settings}
     return conclude(
         expected="every remote cluster endpoint has current addresses and the port of that cluster's kvstore",
@@ -445,6 +449,34 @@ def _missing_services(inventory: Inventory, regions: Iterable[str]) -> Iterator[
                     Kubectl(region, ("get", "services", "--all-namespaces", "-l", f"k8s-app={CLUSTERMESH_APISERVER}")),
                 ),
             )
+
+
+def _misdirected_services(inventory: Inventory) -> Iterator[Finding]:
+    """Report each kvstore's Service that does not lead to etcd in a Ready pod. Established connections outlive that."""
+    kvstores = grouped(((pod.region, pod.namespace), pod) for pod in ready_kvstores(inventory))
+    for service in inventory.services:
+        pods = kvstores.get((service.region, service.namespace))
+        if service.name != CLUSTERMESH_APISERVER or not pods or not service.selector:
+            continue
+        if not any(set(service.selector).issubset(pod.labels) for pod in pods):
+            selector = ",".join(map("=".join, service.selector))
+            yield _misdirected_service(service, "spec.selector", f"is {selector}, which no Ready kvstore pod has")
+        elif service.target_ports and {ETCD_PORT, ETCD_PORT_NAME}.isdisjoint(service.target_ports):
+            effect = f"has the targetPort {format_list(service.target_ports)}, but etcd listens on {ETCD_PORT}"
+            yield _misdirected_service(service, "spec.ports", effect)
+
+
+def _misdirected_service(service: Service, path: str, effect: str) -> Finding:
+    return Finding(
+        ClusterRef(service.region) + f": Service {service.namespace}/{service.name}",
+        "to lead to the kvstore",
+        "no new connection reaches the kvstore",
+        setting=Setting(service.region, "Service", service.name, path, effect, ("services",), service.namespace),
+        advice=NextCheck(
+            f"Compare `{path}` of the Service with Cilium's Helm chart, and with the labels and ports of the pods.",
+            Kubectl(service.region, ("get", "service", service.name, "-o", "yaml"), service.namespace),
+        ),
+    )
 
 
 _NOT_CONFIGURED = "the Secret cilium-clustermesh lacks this cluster, or the agent has not loaded it"

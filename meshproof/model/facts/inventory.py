@@ -113,6 +113,8 @@ class Service:
         cluster_ip: None if headless or IPv6-only.
         kind: `spec.type`.
         balancers: load balancer addresses, resolved only for a clustermesh-apiserver without a NodePort.
+        selector: empty if it has none, or if the facts are of version 0.3.0.
+        target_ports: the number or name of each port's `targetPort`; empty in facts of version 0.3.0.
     """
 
     region: str
@@ -123,6 +125,8 @@ class Service:
     ports: tuple[int, ...] = ()
     node_ports: tuple[int, ...] = ()
     balancers: tuple[IPv4Address, ...] = ()
+    selector: tuple[tuple[str, str], ...] = ()
+    target_ports: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)

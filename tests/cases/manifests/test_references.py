@@ -13,6 +13,7 @@ from meshproof.kube.references import list_config_maps
 from meshproof.model.facts import Inventory
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.tier import Tier
+from meshproof.probes.observers.inventory import read_service
 from meshproof.probes.observers.observer import families
 from meshproof.probes.observers.references import observe_references
 from meshproof.probes.runtime.permissions import DatabaseNames, RbacScope
@@ -340,6 +341,28 @@ def test_a_deleted_service_of_the_kvstore_fails_a_default_run(tmp_path):
     report = replay_in_process(recording, tmp_path / "reports")
     assert report["root_cause"]["requirement"] == "NET-ROUTE-007"
     assert f"{deleted.region}: Service clustermesh-apiserver not found" in " ".join(" ".join(report["screen"]).split())
+
+
+@pytest.mark.parametrize(
+    ("app", "target", "cause"),
+    [
+        ("clustermesh-apisever", 2379, "spec.selector is k8s-app=clustermesh-apisever"),
+        ("clustermesh-apiserver", 2380, "spec.ports has the targetPort 2380"),
+        ("clustermesh-apiserver", "etcd", ""),
+        ("clustermesh-apiserver", None, ""),
+    ],
+)
+def test_the_service_of_the_kvstore_must_lead_to_etcd(app, target, cause, tmp_path):
+    recording = copy_of("cilium-probes-healthy", tmp_path)
+    inventory = read_facts(path := facts_file(recording / "facts", "inventory"), Inventory)
+    old = next(service for service in inventory.services if service.name == "clustermesh-apiserver")
+    port = {"port": 2379, "nodePort": old.node_ports[0], "targetPort": target}
+    spec = {"type": old.kind, "clusterIP": str(old.cluster_ip), "selector": {"k8s-app": app}, "ports": [port]}
+    new = read_service(old.region, {"metadata": {"name": old.name, "namespace": old.namespace}, "spec": spec})
+    write_facts(path, replace(inventory, services=tuple(new if each == old else each for each in inventory.services)))
+    report = replay_in_process(recording, tmp_path / "reports", 1 if cause else 0)
+    screen = " ".join(" ".join(report["screen"]).split())
+    assert (f"Service clustermesh-apiserver in {old.region}: {cause}" in screen) == bool(cause)
 
 
 @pytest.mark.parametrize(
