@@ -271,7 +271,7 @@ requirements:
         A name does not resolve, or the local name resolves outside the service CIDR; or both samples of a node or DNS
         pod have failures, together significantly more than twice `budgets.loss`, while other queries succeed; or a DNS
         pod resolves the local name, but not the new one after `budgets.convergence`, or not over TCP while another
-        does; or a pod's first nameserver is not `regions[].node_local_dns` or, without that key, `dns_address`.
+        does. A first nameserver other than `regions[].node_local_dns` or, without it, `dns_address` is an advisory.
       inconclusive: A probe or its control failed, the Service could not be created, or a node sent no query.
     next_check: Check `kubernetes` and `forward` in the root server block, and the egress of the DNS pods.
     remedy: >-

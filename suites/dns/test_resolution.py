@@ -565,7 +565,7 @@ def test_local_and_external_names_resolve(plan: Plan, dns: Dns) -> Verdict:
 
 
 def _unplanned_nameservers(plan: Plan, dns: Dns) -> Iterator[Finding]:
-    """Report the nodes whose pods query another resolver than the one that the run queries and judges policy by.
+    """Report the nodes whose pods query another resolver than the one that the run queries, as an advisory.
 
     An IPv6 nameserver is left out: the file has the IPv4 address of the same dual-stack Service.
     """
@@ -577,6 +577,8 @@ def _unplanned_nameservers(plan: Plan, dns: Dns) -> Iterator[Finding]:
                 f"the nameserver {planned}",
                 f"resolv.conf has the nameserver {nameserver}, but the environment file has {planned}",
                 concerns_file=True,
+                advisory=True,
+                refutes=(),
                 advice=NextCheck(
                     "Compare the kubelets' `clusterDNS` with `regions[].dns_address`. A resolver on the node, such as "
                     "NodeLocal DNSCache, belongs in `regions[].node_local_dns`."

@@ -167,14 +167,16 @@ requirements:
     method:
       observation: >-
         Sends DNS queries from every database pod to its cluster's resolver over UDP and TCP. Without
-        `probes.workload_access`, test pods send the probes. Evaluates the policies for the real pods.
+        `probes.workload_access`, test pods send the probes. Evaluates the policies for the real pods and the
+        nameserver that was observed on their nodes.
       met: Both protocols reach the server in every region, and no query is blocked.
       violated: >-
         The policy objects deny a connection that no probe has made, at any tier. Or a probe is blocked, while the
         policies deny it or other traffic passes between the same nodes.
       inconclusive: >-
         A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
-        be read, or policy treats the test pods differently from the database pods.
+        be read, or policy treats the test pods differently from the database pods. Or policy allows only some of the
+        peers as which it may see the resolver, and no probe decides.
     next_check: Check that the DNS Service has endpoints, and that egress policy allows its target port to its pods.
     remedy: >-
       Allow egress over UDP and TCP to the pods of the DNS Service on its `targetPort`, since policy is evaluated after

@@ -23,8 +23,10 @@ from meshproof.analysis.policy.conformance.observed import (
     is_local_dns_query,
     role_of,
 )
+from meshproof.analysis.policy.conformance.queries import DatabaseQueries, with_observed_nameservers
 from meshproof.analysis.policy.conformance.required import required_connections
 from meshproof.model.facts import (
+    Dns,
     Enforcement,
     PeerKind,
     Policies,
@@ -33,6 +35,7 @@ from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.layer import Layer
 from meshproof.model.plan import CLIENT, DATABASE
 from meshproof.model.subjects import locate
+from meshproof.model.verdict import with_findings
 from meshproof.suites import skips
 
 
@@ -133,15 +136,22 @@ def _ambient_mode_remarks(plan: Plan, policies: Policies) -> Iterator[str]:
 
 
 @requirement(
-    "NET-POL-009", needs=["policy"], optional_facts=["enforcement", "policy"], predicted_skip=skips.no_database_sender
+    "NET-POL-009",
+    needs=["policy"],
+    optional_facts=["enforcement", "policy"],
+    refined_by=["dns"],
+    predicted_skip=skips.no_database_sender,
 )
-def test_database_pods_reach_dns(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
+def test_database_pods_reach_dns(plan: Plan, policies: Policies, enforcement: Enforcement, dns: Dns) -> Verdict:
     """Verify that database pods reach their cluster DNS over UDP and TCP (NET-POL-009)."""
-    return check_allowed(
+    policies = with_observed_nameservers(plan, policies, dns)
+    probes = [flow for flow in observed_flows(enforcement) if is_local_dns_query(flow)]
+    queries = DatabaseQueries(plan, policies, [flow for flow in probes if role_of(flow.source) == DATABASE])
+    verdict = check_allowed(
         plan,
         policies,
         enforcement,
-        [flow for flow in observed_flows(enforcement) if is_local_dns_query(flow) and role_of(flow.source) == DATABASE],
+        queries.probes,
         expected="database pods reach their cluster DNS over UDP and TCP",
         key=lambda flow: (flow.source.region, flow.trial.protocol),
         required={
@@ -152,8 +162,13 @@ def test_database_pods_reach_dns(plan: Plan, policies: Policies, enforcement: En
             for protocol in DNS_PROTOCOLS
         },
         what="DNS queries from database pods",
-        denied=required_connections(policies, plan).denied_to_dns(),
+        denied=queries.denied(),
+        gaps=queries.doubts(),
     )
+    violations = tuple(queries.with_service_as_cause(finding, dns) for finding in verdict.violations)
+    if violations != verdict.violations:
+        verdict = with_findings(verdict, violations=violations, gaps=verdict.gaps)
+    return replace(verdict, remarks=(*verdict.remarks, *queries.remarks()))
 
 
 def _no_clients(plan: Plan) -> Verdict | None:

@@ -1,6 +1,7 @@
 """Check that the Services to which pods and other clusters send queries lead to a port of the DNS servers."""
 
 from collections.abc import Collection, Iterator
+from dataclasses import replace
 
 from meshproof.analysis.dns.forwarding import listening_ports, planned_forwards, server_corefiles
 from meshproof.analysis.policy.cluster_dns import DNS_PORT
@@ -79,7 +80,31 @@ def _port_faults(dns: Dns, service: DnsService, queried: Collection[tuple[str, i
             yield _fault(service, "spec.ports", f"has the targetPort {entry.target!r}", observed)
         elif isinstance(entry.target, int) and listening and entry.target not in listening:
             observed = f"the Service targets {entry.target}, but CoreDNS listens on {format_list(listening)}"
-            yield _fault(service, "spec.ports", f"has the targetPort {entry.target}", observed)
+            fault = _fault(service, "spec.ports", f"has the targetPort {entry.target}", observed)
+            yield _with_corefile_as_cause(fault, dns, service, entry.target, listening) or fault
+
+
+def _with_corefile_as_cause(
+    fault: Finding, dns: Dns, service: DnsService, target: int, listening: Collection[int]
+) -> Finding | None:
+    """Blame the Corefile if the containers declare the Service's target port, and none on which CoreDNS listens.
+
+    Without a declaration, the standard port takes the containers' place.
+    """
+    region = service.region
+    declared = {port for server in dns.servers if server.region == region for port in server.ports} or {DNS_PORT}
+    if target not in declared or not declared.isdisjoint(listening):
+        return None
+    name, _, key = server_corefiles(dns)[region].blocks[0].position.file.partition("/")
+    effect = f"has server blocks for port {format_list(listening)}, and none for {target}"
+    return replace(
+        fault,
+        setting=Setting(region, "ConfigMap", name, f"data.{key}", effect, ("configmaps",), service.namespace),
+        advice=NextCheck(
+            f"Compare the ports of the server blocks in {name}/{key} with those of the DNS pods and their Service.",
+            Kubectl(region, ("get", "configmap", name, "-o", "yaml"), service.namespace),
+        ),
+    )
 
 
 def _fault(service: DnsService, path: str, effect: str, observed: str) -> Finding:

@@ -102,6 +102,7 @@ def _subjects(policies: Policies, plan: Plan) -> tuple[PolicyEndpoint, ...]:
         or any(map(pod.has_role, roles))
         or not database_labels.isdisjoint(pod.labels)
         or is_probe(pod.labels)
+        or pod.cache_addresses
         or ((pod.region, pod.namespace) in system and is_component(pod.labels))
         or (addresses and str(pod.address) in addresses)
     )

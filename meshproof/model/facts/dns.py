@@ -43,6 +43,7 @@ class DnsServer:
     Attributes:
         errors: log lines that report a rejected configuration or a forwarding loop.
         version: the tag of its CoreDNS image, "" if unknown.
+        ports: those that its containers declare.
     """
 
     region: str
@@ -53,6 +54,7 @@ class DnsServer:
     restarts: int = 0
     errors: tuple[str, ...] = ()
     version: str = ""
+    ports: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True)

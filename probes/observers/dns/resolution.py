@@ -424,7 +424,8 @@ def parse_log_errors(lines: Sequence[str]) -> tuple[str, ...]:
 def read_server(region: str, pod: KubeObject, errors: tuple[str, ...]) -> DnsServer:
     """Convert a DNS server's Pod object, with the configuration `errors` from its log, to a `DnsServer` fact."""
     states = pod.get("status", {}).get("containerStatuses") or []
-    images = (container.get("image", "") for container in pod["spec"].get("containers", ()))
+    containers = pod["spec"].get("containers", ())
+    images = (container.get("image", "") for container in containers)
     return DnsServer(
         region=region,
         pod=pod["metadata"]["name"],
@@ -434,6 +435,7 @@ def read_server(region: str, pod: KubeObject, errors: tuple[str, ...]) -> DnsSer
         restarts=sum(state.get("restartCount", 0) for state in states),
         errors=errors,
         version=next((image_tag(image) for image in images if "coredns" in image), ""),
+        ports=tuple(sorted({port["containerPort"] for each in containers for port in each.get("ports") or ()})),
     )
 
 

@@ -11,6 +11,7 @@ from http import HTTPStatus
 from typing import Any
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.policy.cluster_dns import KUBE_PROXY_REPLACEMENT
 from meshproof.analysis.policy.conformance.observed import database_pods
 from meshproof.analysis.policy.model import Engine
 from meshproof.analysis.policy.read import AGENTS, rejection_of
@@ -275,9 +276,10 @@ def _cilium_settings(cluster: Cluster, containers: list[KubeObject]) -> Iterator
     sources = {"": config_map(cluster, CILIUM_CONFIG)}
     for item in _list_if_served(partial(cilium_objects, cluster, "ciliumnodeconfigs")):
         sources[f"@CiliumNodeConfig {item['metadata']['name']}"] = item["spec"].get("defaults") or {}
+    keys = (*CILIUM_SETTINGS, KUBE_PROXY_REPLACEMENT)
     for scope, values in sources.items():
-        yield from ((key + scope, values[key]) for key in CILIUM_SETTINGS if key in values)
-    yield from _overrides(containers, "CILIUM_", CILIUM_SETTINGS)
+        yield from ((key + scope, values[key]) for key in keys if key in values)
+    yield from _overrides(containers, "CILIUM_", keys)
     for container in containers[:1]:
         yield "version", container["image"].partition("@")[0].rpartition(":")[2].removeprefix("v")
 

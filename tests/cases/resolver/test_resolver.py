@@ -5,11 +5,15 @@ The recordings are of Calico 3.33, except `dns-selector`, which is of the lab's 
 
 from dataclasses import replace
 from ipaddress import IPv4Address
+from itertools import product
 from pathlib import Path
 
 import pytest
 
-from meshproof.model.facts import QueryPurpose
+from meshproof.analysis.policy.scope import restrict_policies
+from meshproof.model.facts import FlowTrial, PeerKind, ProbeOutcome, QueryPurpose
+from meshproof.model.plan import Cni, CniSettings
+from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome, Status
 from meshproof.probes.observers.dns.discovery import cache_addresses, own_nameservers
 from tests.cases.isolation.test_denied_connections import CALICO, CILIUM, DNS, Mesh, recorded
@@ -96,19 +100,28 @@ def with_target(mesh, target):
     return with_pods(mesh.change(services=tuple(services)), is_server, ports=named)
 
 
-def with_cache(mesh, *addresses, host_network=True):
-    server = next(pod for pod in mesh.policies.endpoints if is_server(pod) and pod.region == mesh.region)
-    node = next(pod for pod in mesh.policies.endpoints if pod.host_network and pod.region == mesh.region)
-    cache = replace(
-        server,
-        name="cache",
-        labels=(("k8s-app", "node-local-dns"),),
-        node=node.node,
-        address=node.address if host_network else IPv4Address(int(server.address) ^ 32),
-        host_network=host_network,
-        cache_addresses=addresses,
+def is_member(pod):
+    return bool(pod.database_controller)
+
+
+def with_cache(mesh, *addresses, host_network=True, on_database_nodes=True, label="node-local-dns"):
+    local = [pod for pod in mesh.policies.endpoints if pod.region == mesh.region]
+    server = next(filter(is_server, local))
+    nodes = {pod.node: pod.address for pod in local if pod.host_network}
+    caches = (
+        replace(
+            server,
+            name=f"cache-{index}",
+            labels=(("k8s-app", label),),
+            node=node,
+            address=address if host_network else IPv4Address(int(server.address) ^ (32 + index)),
+            host_network=host_network,
+            cache_addresses=addresses,
+        )
+        for index, (node, address) in enumerate(nodes.items())
+        if on_database_nodes or node not in {pod.node for pod in filter(is_member, local)}
     )
-    return mesh.change(endpoints=(*mesh.policies.endpoints, cache))
+    return mesh.change(endpoints=(*mesh.policies.endpoints, *caches))
 
 
 def querying(mesh, address):
@@ -216,15 +229,159 @@ def test_a_resolver_without_a_service_gets_no_fix():
     assert {(finding.status, finding.advice) for finding in verdict.findings} == {(Status.ADVISORY_GAP, None)}
 
 
-@pytest.mark.parametrize(
-    ("nameserver", "declared", "failed"),
-    [("172.22.0.10", None, False), (str(CACHE), None, True), (str(CACHE), CACHE, False), ("172.22.0.10", CACHE, True)],
-)
-def test_the_file_must_name_the_nameserver_of_resolv_conf(nameserver, declared, failed):
-    mesh = querying(Mesh(CALICO), declared)
-    with_facts(mesh, "dns", nameservers=((mesh.region, "node-1", nameserver),))
+def cluster_ip(mesh):
+    return mesh.fleet.plan.region(mesh.region).dns_address
 
-    assert fails(mesh, "NET-DNS-012") is failed
+
+def observing(mesh, nameserver):
+    nodes = {pod.node for pod in mesh.policies.endpoints if pod.region == mesh.region}
+    return with_facts(mesh, "dns", nameservers=tuple((mesh.region, node, str(nameserver)) for node in nodes))
+
+
+def with_probes(mesh, outcome=ProbeOutcome.OPEN):
+    """Add DNS probes from the real database pods, which the recordings lack. Other regions' probes pass."""
+    facts = mesh.facts["enforcement"]
+    ends = list(enumerate(facts.participants))
+    trials = (
+        FlowTrial(a, b, protocol, 53, outcome if pod.region == mesh.region else ProbeOutcome.OPEN)
+        for (a, pod), (b, dns), protocol in product(ends, ends, ("UDP", "TCP"))
+        if (pod.kind, pod.role, dns.kind, dns.region) == (PeerKind.MEMBER, "database", PeerKind.DNS, pod.region)
+    )
+    mesh.facts["enforcement"] = replace(facts, trials=(*facts.trials, *trials))
+    return mesh
+
+
+def is_in_doubt(mesh):
+    return any("policy may see" in finding.observed for finding in mesh.verdict(DNS).findings)
+
+
+@pytest.mark.parametrize("declared", [None, CACHE])
+def test_node_pools_with_different_nameservers_are_an_advisory(declared):
+    mesh = querying(Mesh(CALICO), declared)
+    nameservers = (mesh.region, "node-1", str(cluster_ip(mesh))), (mesh.region, "node-2", str(CACHE))
+
+    (finding,) = with_facts(mesh, "dns", nameservers=nameservers).verdict("NET-DNS-012").findings
+
+    assert finding.status is Status.ADVISORY
+
+
+def test_policy_is_judged_by_the_observed_nameserver():
+    mesh = observing(with_cache(Mesh(CALICO), CACHE), CACHE)
+    assert fails(mesh, DNS)
+
+    with_dns_rule(mesh, {"nets": [f"{CACHE}/32"]})
+    assert (fails(mesh, DNS), fails(mesh, UNDECLARED)) == (False, False)
+    assert not fails(with_probes(mesh, ProbeOutcome.DROPPED), DNS)  # they went to the file's nameserver
+
+
+def test_a_probe_of_another_nameserver_overrules_no_denial():
+    assert fails(observing(with_cache(with_probes(Mesh(CALICO)), CACHE), CACHE), DNS)
+
+
+def test_a_cache_with_both_addresses_needs_no_key_in_the_file():
+    mesh = with_probes(Mesh(CALICO))
+    observing(with_cache(mesh, CACHE, cluster_ip(mesh)), CACHE)
+
+    with_dns_rule(mesh, {"nets": [f"{CACHE}/32", f"{cluster_ip(mesh)}/32"]})
+
+    assert (mesh.verdict(DNS).outcome, fails(mesh, "NET-DNS-012")) == (Outcome.MET, False)
+
+
+@pytest.mark.parametrize("recording", [CALICO, CILIUM])
+def test_the_usual_policy_is_met_without_facts_on_dns(recording):
+    assert with_probes(Mesh(recording)).verdict(DNS).outcome is Outcome.MET
+
+
+def test_a_cache_on_another_node_does_not_count():
+    mesh = Mesh(CALICO)
+    with_cache(mesh, CACHE, cluster_ip(mesh), on_database_nodes=False)
+    assert not fails(mesh, DNS)
+
+    assert fails(with_dns_rule(mesh, {"nets": [f"{cluster_ip(mesh)}/32"]}), DNS)
+
+
+def test_a_cache_is_known_by_its_flag():
+    mesh = Mesh(CALICO)
+    with_cache(mesh, CACHE, cluster_ip(mesh), label="node-cache")
+    mesh.facts["policies"] = restrict_policies(mesh.policies, mesh.fleet)
+
+    assert fails(mesh, DNS)
+
+
+def test_calico_redirects_nothing_to_a_cache_in_the_pod_network():
+    assert with_cache(with_probes(Mesh(CALICO)), CACHE, host_network=False).verdict(DNS).outcome is Outcome.MET
+
+
+@pytest.mark.parametrize("peer", [None, {"toEntities": ["host"]}])
+def test_a_rule_for_some_possible_resolvers_needs_a_probe(peer):
+    mesh = with_dns_rule(Mesh(CILIUM), peer)
+    with_cache(mesh, CACHE, cluster_ip(mesh))
+    assert (mesh.verdict(DNS).outcome, is_in_doubt(mesh)) == (Outcome.INCONCLUSIVE, True)
+
+    assert with_probes(mesh).verdict(DNS).outcome is Outcome.MET
+
+
+def test_a_probe_from_a_node_without_the_cache_settles_nothing():
+    mesh = with_probes(Mesh(CILIUM))
+    with_cache(mesh, CACHE, cluster_ip(mesh))
+    member = next(pod for pod in mesh.policies.endpoints if is_member(pod) and pod.region == mesh.region)
+    unprobed = replace(member, name=f"{member.name}9", node="other", address=member.address + 20)
+    with_pods(mesh, lambda pod: pod.cache_addresses, node="other")
+    mesh.change(endpoints=(*mesh.policies.endpoints, unprobed))
+
+    assert (mesh.verdict(DNS).outcome, is_in_doubt(mesh)) == (Outcome.INCONCLUSIVE, True)
+
+
+def test_a_rule_for_all_possible_resolvers_leaves_no_doubt():
+    mesh = with_dns_rule(Mesh(CILIUM), {"toEntities": ["all"]})
+
+    assert not is_in_doubt(with_cache(mesh, CACHE, cluster_ip(mesh)))
+
+
+def test_without_kube_proxy_the_service_comes_before_a_cache():
+    mesh = Mesh(CILIUM)
+    with_cache(mesh, CACHE, cluster_ip(mesh))
+    mesh.change(settings=(*mesh.policies.settings, (mesh.region, "kube-proxy-replacement", "true")))
+    assert (fails(mesh, DNS), is_in_doubt(mesh)) == (False, False)
+
+    assert fails(with_dns_rule(mesh, {"toEntities": ["host"]}), DNS)
+
+
+@pytest.mark.parametrize("address", ["169.254.169.254", "10.255.0.2"])
+def test_a_resolver_of_the_cloud_is_not_the_node(address):
+    mesh = querying(Mesh(CILIUM), IPv4Address(address))
+
+    assert fails(with_dns_rule(mesh, {"toEntities": ["host"]}), DNS)
+
+
+@pytest.mark.parametrize("for_pods", [True, False])
+def test_another_cni_may_not_match_the_cluster_ip(for_pods):
+    mesh = Mesh(CALICO).declare(cni_settings=CniSettings(kind=Cni.NATIVE))
+    mesh.change(objects=(), endpoints=tuple(pod for pod in mesh.policies.endpoints if not pod.host_network))
+    pods = {"namespaceSelector": {}, "podSelector": {"matchLabels": {"k8s-app": "kube-dns"}}}
+    peer = pods if for_pods else {"ipBlock": {"cidr": f"{cluster_ip(mesh)}/32"}}
+    spec = {"podSelector": {}, "policyTypes": ["Egress"], "egress": [{"to": [peer]}]}
+    mesh.add("networking.k8s.io/v1", "NetworkPolicy", mesh.fleet.plan.database.namespace(mesh.region), spec)
+
+    assert (fails(mesh, DNS), is_in_doubt(mesh)) == (False, not for_pods)
+
+
+@pytest.mark.parametrize(("target", "kind"), [("5353", "Service"), ("8053", "GlobalNetworkPolicy")])
+def test_without_a_corefile_the_containers_ports_decide_the_cause(target, kind):
+    (violation,) = with_target(Mesh(CALICO, Tier.READ_ONLY), target).verdict(DNS).violations
+
+    assert violation.setting.kind == kind
+
+
+@pytest.mark.parametrize(("ports", "kind"), [((53, 9153), "ConfigMap"), ((), "ConfigMap"), ((54, 9153), "Service")])
+def test_the_containers_ports_decide_between_corefile_and_service(ports, kind):
+    dns = recorded(CALICO, "dns")
+    *others, last = dns.configurations
+    moved = replace(last, files=tuple((name, text.replace(":53 {", ":54 {")) for name, text in last.files))
+    servers = tuple(replace(server, ports=ports) for server in dns.servers)
+    mesh = with_facts(Mesh(CALICO), "dns", configurations=(*others, moved), servers=servers)
+
+    assert {violation.setting.kind for violation in mesh.verdict("NET-DNS-004").violations} == {kind}
 
 
 @pytest.mark.parametrize(("ipv6_only", "outcome"), [(True, Outcome.INCONCLUSIVE), (False, Outcome.VIOLATED)])

@@ -96,7 +96,7 @@ NET-POL-003 test_selectors_are_satisfiable: {examined: 3, policies: '* objects'}
 NET-POL-004 test_every_selector_matches_something: {examined: 3, policies: '* endpoints namespaces objects'}
 NET-POL-005 test_database_pods_reach_peers_and_dependencies: {examined: 15, enforcement: '* changes closed-node-ports ingress-scans ipv6 node-ports node-probes-disabled participants sctp spoofing spoofing-disabled sweeps trials witnesses', policies: none}
 NET-POL-007 test_undeclared_ports_are_denied: {examined: 162, enforcement: '* participants sweeps trials', policies: '* accounts endpoints namespaces objects services settings'}
-NET-POL-009 test_database_pods_reach_dns: {examined: 6, enforcement: '* participants trials', policies: none}
+NET-POL-009 test_database_pods_reach_dns: {examined: 6, dns: none, enforcement: '* participants trials', policies: none}
 NET-POL-011 test_undeclared_ingress_is_denied: {examined: 558, enforcement: '* changes ingress-scans ipv6 node-ports participants sctp spoofing spoofing-disabled sweeps trials witnesses', policies: '* accounts endpoints namespaces objects services settings'}
 NET-POL-012 test_declared_clients_reach_sql: {examined: 36, enforcement: '* participants trials', policies: none}
 NET-POL-013 test_undeclared_egress_is_denied: {examined: 558, enforcement: '* participants trials', policies: '* accounts endpoints namespaces objects services settings'}

@@ -85,6 +85,7 @@ def check_allowed(
     required: Mapping[Hashable, str],
     what: str,
     denied: Iterable[DeniedConnection] = (),
+    gaps: Iterable[Finding] = (),
 ) -> Verdict:
     """Verify that all probed `flows` passed, and that policy denies no required connection.
 
@@ -94,7 +95,7 @@ def check_allowed(
     between the same nodes, or if a default deny stops it at one of the run's own pods.
 
     `key` maps a flow to the case that it covers. `required` maps each case that needs a probe to its description.
-    `expected` and `what` are passed to `conclude`.
+    `expected`, `what` and `gaps` are passed to `conclude`.
     """
     predictor, paths = shared_predictor(policies, plan, enforcement.participants), working_paths(enforcement)
     representative, unrepresentative = split_representative(flows, predictor)
@@ -132,6 +133,7 @@ def check_allowed(
             *denial_findings(only_in_objects, required_connections(policies, plan)),
         ],
         gaps=[
+            *gaps,
             *probe_gaps(enforcement),
             *unrepresentative,
             *_not_admitted_findings(not_admitted, predictor),

@@ -261,10 +261,10 @@ def _dns(plan: Plan, snapshot: PolicySnapshot, pod: Endpoint) -> Selector:
     """Return the flows to a pod's resolvers, and to the cluster's DNS servers and cache, even if it uses others."""
     region, cache = plan.region(pod.cluster), dns_cache(plan, snapshot, pod.cluster)
     addresses = dict.fromkeys((*pod.nameservers, region.resolver, region.dns_address))
+    addresses |= dict.fromkeys(address for each in (cache.pods if cache else ()) for address in each.cache_addresses)
     resolvers = [resolver_at(plan, snapshot, pod.cluster, address) for address in addresses]
-    bound = (address for each in (cache.pods if cache else ()) for address in each.cache_addresses)
     untranslated = any_of(
-        among(ADDRESS, (*addresses, *bound, _NODE_LOCAL_DNS)),
+        among(ADDRESS, (*addresses, _NODE_LOCAL_DNS)),
         Equal(flows.KIND, flows.HOST) if any(resolver.on_node for resolver in resolvers) else flows.NO_FLOWS,
         with_labels(dict([DNS_LABEL])) if dns_servers(plan, snapshot, pod.cluster) is None else flows.NO_FLOWS,
     )

@@ -5,6 +5,7 @@ from dataclasses import replace
 from functools import cache
 from ipaddress import IPv4Network
 
+from meshproof.fixtures.evaluation import empty_facts
 from meshproof.lab.topology import DCS_ROLE
 from meshproof.model.facts import (
     Admission,
@@ -22,6 +23,7 @@ from meshproof.model.facts import (
     RemoteEndpoints,
 )
 from meshproof.model.plan import CLIENT, DATABASE
+from meshproof.suites.policy import test_allowed
 from tests.topologies import aws_calico
 
 LAB = aws_calico("demo").plan
@@ -273,3 +275,7 @@ def with_passed(facts, *args, **fields):
 def with_dropped(facts, *args, **fields):
     """Mark the matching trials as dropped."""
     return change(facts, "trials", between(*args, **fields), outcome=ProbeOutcome.DROPPED, received=False)
+
+
+def check_dns(plan, objects, probes):
+    return test_allowed.test_database_pods_reach_dns(plan, objects, probes, empty_facts("dns"))

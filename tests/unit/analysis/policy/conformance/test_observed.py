@@ -12,7 +12,6 @@ from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, PortSca
 from meshproof.model.plan import CLIENT, AllowedFlow, Cni
 from meshproof.model.verdict import Outcome
 from meshproof.suites.policy.test_allowed import (
-    test_database_pods_reach_dns,
     test_database_pods_reach_peers_and_dependencies,
     test_declared_clients_reach_sql,
 )
@@ -44,6 +43,7 @@ from tests.unit.analysis.policy.conformance.policy_world import (
     between,
     blocked,
     change,
+    check_dns,
     enforcement,
     find,
     member,
@@ -60,7 +60,7 @@ from tests.unit.analysis.policy.conformance.policy_world import (
 
 ALLOW_JUDGES = (
     test_database_pods_reach_peers_and_dependencies,
-    test_database_pods_reach_dns,
+    check_dns,
     test_declared_clients_reach_sql,
     test_pods_without_a_role_connect,
 )
@@ -90,8 +90,8 @@ DECLARED = {
     "the console": (test_database_pods_reach_peers_and_dependencies, (role(EAST), role(WEST), CONSOLE)),
     "inside a region": (test_database_pods_reach_peers_and_dependencies, (role(EAST), role(EAST, index=1), SQL)),
     "dependency": (test_database_pods_reach_peers_and_dependencies, (role(EAST), role(EAST, DCS_ROLE), ETCD)),
-    "DNS over UDP": (test_database_pods_reach_dns, (role(EAST), find(EAST, PeerKind.DNS), 53, "UDP")),
-    "DNS over TCP": (test_database_pods_reach_dns, (role(EAST), find(EAST, PeerKind.DNS), 53, "TCP")),
+    "DNS over UDP": (check_dns, (role(EAST), find(EAST, PeerKind.DNS), 53, "UDP")),
+    "DNS over TCP": (check_dns, (role(EAST), find(EAST, PeerKind.DNS), 53, "TCP")),
     "a client": (test_declared_clients_reach_sql, (role(EAST, CLIENT), role(EAST), SQL)),
     "baseline": (test_pods_without_a_role_connect, (no_role(EAST), no_role(WEST), SQL)),
     "new pod": (

@@ -12,7 +12,6 @@ from meshproof.model.facts.policy import TEST_PODS_UNUSED
 from meshproof.model.plan import CLIENT
 from meshproof.model.verdict import Outcome
 from meshproof.suites.policy.test_allowed import (
-    test_database_pods_reach_dns,
     test_database_pods_reach_peers_and_dependencies,
     test_declared_clients_reach_sql,
 )
@@ -36,6 +35,7 @@ from tests.unit.analysis.policy.conformance.policy_world import (
     between,
     blocked,
     change,
+    check_dns,
     enforcement,
     find,
     member,
@@ -53,7 +53,7 @@ from tests.unit.analysis.policy.conformance.policy_world import (
 UNUSED = tuple(Gap(region, "database test pods", "policy differs", (TEST_PODS_UNUSED,)) for region in REGIONS)
 FROM_REAL_PODS = (
     test_database_pods_reach_peers_and_dependencies,
-    test_database_pods_reach_dns,
+    check_dns,
     check_undeclared_ports,
     test_undeclared_egress_is_denied,
 )
