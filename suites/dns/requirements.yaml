@@ -83,7 +83,9 @@ requirements:
         The Corefile has a fatal error, a ConfigMap that a DNS pod requires does not exist, a cluster has no DNS pod, or
         a pod is not Ready or logs such an error. Or a Service selects no pod, lacks a port that is queried, or targets
         one on which CoreDNS does not listen. Or another object is missing that a pod needs at its next start.
-      inconclusive: A configuration, an imported file or a log could not be read.
+      inconclusive: >-
+        A configuration, an imported file or a log could not be read, or the Corefile has an unknown plugin that no
+        server rejects.
     next_check: >-
       Read that line, and the log of a DNS pod. Running servers keep their previous configuration, but new ones cannot
       start.

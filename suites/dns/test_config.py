@@ -328,18 +328,21 @@ def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
         what="DNS servers",
         measured=format_counts((f"{server.region} {server.version}".strip() for server in dns.servers), "Ready in"),
         violations=found.violations,
-        gaps=_config_gaps(plan, dns, "servers") + _unread_imports(dns),
+        gaps=found.gaps + _config_gaps(plan, dns, "servers") + _unread_imports(dns),
         remarks=found.remarks,
     )
 
 
 def _check_corefile_syntax(dns: Dns) -> Findings:
     found = Findings()
+    rejecting = {server.region for server in dns.servers if server.errors or not server.ready}
     for region, corefile in all_corefiles(dns):
         for problem in corefile.problems:
-            if problem.fatal:
-                subject = ClusterRef(region) + f": {problem.position}"
-                expected = "a configuration that the server accepts"
+            subject, expected = ClusterRef(region) + f": {problem.position}", "a configuration that the server accepts"
+            if problem.may_be_plugin and region not in rejecting:
+                observed = f"{problem.text}; the servers log no rejection, so their build may have that plugin"
+                found.gaps.append(Finding(subject, expected, observed))
+            elif problem.fatal:
                 cause = "the server cannot load this configuration"
                 found.violations.append(Finding(subject, expected, problem.text, cause=cause))
             else:

@@ -91,11 +91,13 @@ class CorefileProblem:
 
     Attributes:
         fatal: CoreDNS fails to start or, on reload, keeps its previous configuration.
+        may_be_plugin: the directive resembles none that is known, so a custom build of CoreDNS may have it.
     """
 
     position: Position
     text: str
     fatal: bool = True
+    may_be_plugin: bool = False
 
     def __str__(self) -> str:
         """Format as "FILE:LINE: TEXT"."""
@@ -378,7 +380,8 @@ class _Parser:
             directive = self._directive()
             if directive.name not in PLUGINS and not directive.name.startswith("{"):
                 suggestion = did_you_mean(directive.name, PLUGINS)
-                self._fail(directive.position, f"unknown directive {directive.name!r}{suggestion}")
+                text = f"unknown directive {directive.name!r}{suggestion}"
+                self.problems.append(CorefileProblem(directive.position, text, may_be_plugin=not suggestion))
             directives.append(directive)
         if opened:
             self._fail(opened, "unclosed block")

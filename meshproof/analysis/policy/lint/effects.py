@@ -1,6 +1,6 @@
 """Detect policy manifests that unintentionally deny all traffic or block DNS."""
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 
 from meshproof.analysis.policy import kubernetes
@@ -207,10 +207,17 @@ def _summarize_calico(
 
 
 def _calico_matches_dns(rule: calico_rules.CalicoRule) -> bool:
-    if not rule.protocols & calico_rules.protocol_bit(Protocol.UDP) or DNS_PORT not in rule.destination.port_numbers:
+    selector, has_udp = rule.peer.selector.included, rule.protocols & calico_rules.protocol_bit(Protocol.UDP)
+    if has_udp and selector and _singles_out_dns(selector.matches, _CALICO_DNS):
+        return True
+    if not has_udp or DNS_PORT not in rule.destination.port_numbers:
         return bool(rule.destination.ports and rule.destination.ports.names)
-    selector = rule.peer.selector.included
     return rule.destination.ports is not None or selector is None or selector.matches(_CALICO_DNS)
+
+
+def _singles_out_dns(selects: Callable[[dict[str, str]], bool], labels: dict[str, str]) -> bool:
+    """Return whether a peer is the DNS pods by their label. Any UDP port may then be their Service's `targetPort`."""
+    return selects(labels) and not selects(labels | dict.fromkeys(_DNS_POD, "another"))
 
 
 def _summarize_spec(spec: ParsedSpec, cluster_name: str, dead: Collection[tuple[str, str]]) -> _PolicySummary:
@@ -231,16 +238,20 @@ def _matches_all(rule: AdditiveRule) -> bool:
 
 
 def _matches_dns(ports: Iterable[PortMatch] | None, peers: RulePeers | None, cluster: str) -> bool:
-    if ports is not None:
-        return any(
-            port.name or (port.protocol is Protocol.UDP and port.first <= DNS_PORT <= port.last) for port in ports
-        )
-    if peers is None or peers.blocks or peers.unresolved:
-        return True
     labels = {
         **_DNS_POD,
         NAMESPACE: _DNS_NAMESPACE,
         f"{NAMESPACE_LABELS}kubernetes.io/metadata.name": _DNS_NAMESPACE,
         CLUSTER: cluster,
     }
-    return any(matches(selector, labels) for selector in peers.selectors)
+
+    def selects(pod: dict[str, str]) -> bool:
+        return any(matches(selector, pod) for selector in (peers.selectors if peers else ()))
+
+    if ports is None:
+        return peers is None or bool(peers.blocks or peers.unresolved) or selects(labels)
+    any_port = _singles_out_dns(selects, labels)
+    return any(
+        port.name or (port.protocol is Protocol.UDP and (any_port or port.first <= DNS_PORT <= port.last))
+        for port in ports
+    )

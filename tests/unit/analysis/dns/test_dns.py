@@ -77,6 +77,16 @@ def test_names_that_still_resolve_do_not_overrule_a_corefile_without_reload(lab,
     ]
 
 
+@pytest.mark.parametrize(
+    ("errors", "outcome"), [((), "inconclusive"), (("Unknown directive 'acme_zones'",), "violated")]
+)
+def test_an_unknown_plugin_is_a_fault_only_if_a_server_rejects_it(lab, plan, dns, errors, outcome):
+    custom = rewrite(dns, regions(lab)[0], lambda text: text.replace("{", "{\nacme_zones", 1))
+    custom = replace(custom, servers=(replace(custom.servers[0], errors=errors), *custom.servers[1:]))
+    verdict = test_config.test_servers_accept_corefile(plan, custom)
+    assert (verdict.outcome.value, "'acme_zones'" in findings(verdict)[0]) == (outcome, True)
+
+
 def test_leaked_zone_reports_line(lab, plan, dns):
     a, _, c = regions(lab)
     broken = rewrite(

@@ -528,6 +528,9 @@ def test_field_of_the_wrong_type(field: str, got: str, remedy: str) -> None:
     assert (finding.message.partition("must be ")[2], finding.remedy) == (got, remedy)
 
 
+DNS_PEER = "{namespaceSelector: {}, podSelector: {matchLabels: {k8s-app: kube-dns}}}"
+
+
 @pytest.mark.parametrize(
     ("head", "rule", "blocked"),
     [
@@ -537,6 +540,11 @@ def test_field_of_the_wrong_type(field: str, got: str, remedy: str) -> None:
         (KUBERNETES, "to: [{ipBlock: {cidr: 10.0.0.0/8}}]", False),
         (KUBERNETES, "to: [{namespaceSelector: {}}]", False),
         (KUBERNETES, "to: [{podSelector: {}}]", True),
+        (KUBERNETES, f"to: [{DNS_PEER}], ports: [{{protocol: UDP, port: 8053}}]", False),
+        (KUBERNETES, f"to: [{DNS_PEER}], ports: [{{port: 9153}}]", True),
+        (KUBERNETES, "to: [{namespaceSelector: {}}], ports: [{protocol: UDP, port: 8053}]", True),
+        (CALICO, "action: Allow, protocol: UDP, destination: {ports: [8053], selector: k8s-app == 'kube-dns'}", False),
+        (CALICO, "action: Allow, protocol: TCP, destination: {ports: [9153], selector: k8s-app == 'kube-dns'}", True),
         (CALICO, "action: Allow, protocol: TCP", True),
         (CALICO, "action: Allow, protocol: UDP, destination: {ports: [54]}", True),
         (CALICO, "action: Allow, protocol: UDP, destination: {ports: [dns]}", False),
