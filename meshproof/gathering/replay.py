@@ -7,7 +7,7 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
-from meshproof.analysis.policy.scope import restrict_policies
+from meshproof.analysis.policy.conformance.scope import restrict_policies
 from meshproof.gathering.source import Source
 from meshproof.kube.config import invalid_field
 from meshproof.model.errors import MeshproofError, RequirementInconclusive

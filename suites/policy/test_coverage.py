@@ -12,6 +12,7 @@ from meshproof.analysis.policy.conformance.closed_world import evaluate_undeclar
 from meshproof.analysis.policy.conformance.misdirected import wrong_subjects
 from meshproof.analysis.policy.conformance.observed import database_endpoints, database_pods, intent_of
 from meshproof.analysis.policy.conformance.required import required_connections
+from meshproof.analysis.policy.conformance.scope import regionless_name
 from meshproof.analysis.policy.decide import unmodelled_policies
 from meshproof.analysis.policy.model import (
     Direction,
@@ -21,7 +22,6 @@ from meshproof.analysis.policy.model import (
     PolicySnapshot,
 )
 from meshproof.analysis.policy.read import ApiObject, snapshot_from, snapshot_of
-from meshproof.analysis.policy.scope import regionless_name
 from meshproof.analysis.policy.selection import selected_directions
 from meshproof.analysis.policy.sets import address_number, dual_stack_set
 from meshproof.analysis.policy.undeclared.allowed import find_validation_error

@@ -159,7 +159,7 @@ class RemoteEndpoints:
 
 @dataclass(frozen=True)
 class PolicyScope:
-    """The part of a cluster that the facts cover; see `meshproof.analysis.policy.scope`.
+    """The part of a cluster that the facts cover; see `meshproof.analysis.policy.conformance.scope`.
 
     Attributes:
         namespaces: the namespaces whose policies were examined.

@@ -13,9 +13,9 @@ from typing import Any
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.cluster_dns import KUBE_PROXY_REPLACEMENT
 from meshproof.analysis.policy.conformance.observed import database_pods
+from meshproof.analysis.policy.conformance.scope import restrict_policies
 from meshproof.analysis.policy.model import Engine
 from meshproof.analysis.policy.read import AGENTS, rejection_of
-from meshproof.analysis.policy.scope import restrict_policies
 from meshproof.analysis.policy.settings import CILIUM_SETTINGS, DELEGATED_VERIFICATION, FELIX_SETTINGS
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject

@@ -10,7 +10,7 @@ import pytest
 from meshproof.analysis.drift.compare import OUT_OF_SCOPE, Snapshot, compare
 from meshproof.analysis.policy.conformance.observed import FlowResult, resolve_trials
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
-from meshproof.analysis.policy.scope import restrict_policies
+from meshproof.analysis.policy.conformance.scope import restrict_policies
 from meshproof.model.facts import Policies, PolicyObject
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import DATABASE

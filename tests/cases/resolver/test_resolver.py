@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.analysis.policy.scope import restrict_policies
+from meshproof.analysis.policy.conformance.scope import restrict_policies
 from meshproof.model.facts import FlowTrial, PeerKind, ProbeOutcome, QueryPurpose
 from meshproof.model.plan import Cni, CniSettings
 from meshproof.model.tier import Tier

@@ -7,10 +7,10 @@ from typing import Any
 
 from meshproof.analysis.policy.conformance.deciders import policy_setting
 from meshproof.analysis.policy.conformance.observed import database_endpoints, planned_pod
+from meshproof.analysis.policy.conformance.scope import SUBJECT_FIELDS, misdirected_policies
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.model import Policy, PolicyKind, PolicySnapshot
 from meshproof.analysis.policy.read import snapshot_of
-from meshproof.analysis.policy.scope import SUBJECT_FIELDS, misdirected_policies
 from meshproof.model.cache import cached_on_facts
 from meshproof.model.facts import Policies
 from meshproof.model.plan import Plan

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from meshproof.analysis.policy.conformance.closed_world import evaluate_undeclared_flows
-from meshproof.analysis.policy.scope import restrict_policies
+from meshproof.analysis.policy.conformance.scope import restrict_policies
 from meshproof.lab.tools.bench_tenants import add_tenants
 from meshproof.model.facts import Gap, Policies, PolicyObject
 from meshproof.model.fleet import Fleet

@@ -11,10 +11,10 @@ import pytest
 from meshproof.analysis.flows import FlowEvaluator
 from meshproof.analysis.policy.conformance.observed import resolve_trials
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
+from meshproof.analysis.policy.conformance.scope import restrict_policies
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Protocol
 from meshproof.analysis.policy.read import snapshot_of
-from meshproof.analysis.policy.scope import restrict_policies
 from meshproof.analysis.policy.undeclared.allowed import find_validation_error
 from meshproof.gathering import probe_denial
 from meshproof.kube.errors import ProbeError
