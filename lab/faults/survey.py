@@ -185,6 +185,8 @@ def list_wrong_edits(admin: RunningLabAdmin, region: str) -> list[Failure]:
     failures = []
     for path, item in mesh_objects(admin, region).items():
         for edit in list_edits(item) if "/secrets/" not in path else ():
+            if "sysctls" in edit.path:  # the kubelet rejects such a pod, and its controller creates thousands more
+                continue
             stored, wanted = admin.preview(region, path, edit.patch), merged(item, edit.patch)
             if stored and all(stored.get(part) == wanted.get(part) for part in EDITABLE):  # no default has undone it
                 field = (*edit.path, "removed") if edit.new is None else edit.path

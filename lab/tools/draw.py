@@ -123,7 +123,7 @@ def _objects_in_turn(names: Sequence[str], failures: Mapping[str, Failure]) -> l
     drawn: Counter[str] = Counter()
 
     def turn(name: str) -> int:
-        subject = failures[name].path or name
+        subject = "/".join(failures[name].path.split("/")[-2:]) or name  # each region's database has its own namespace
         drawn[subject] += 1
         return drawn[subject]
 
