@@ -3,7 +3,16 @@
 from collections.abc import Callable
 from datetime import timedelta
 
-from tenacity import RetryCallState, Retrying, nap, stop_after_attempt, stop_after_delay, wait_fixed, wait_incrementing
+from tenacity import (
+    RetryCallState,
+    Retrying,
+    nap,
+    retry_if_result,
+    stop_after_attempt,
+    stop_after_delay,
+    wait_fixed,
+    wait_incrementing,
+)
 from tenacity.wait import wait_base
 
 from meshproof.logs import describe_error, log
@@ -48,6 +57,21 @@ def poll[T](
         retry_error_callback=lambda state: state.outcome.result() if state.outcome else None,
     )
     return attempts(fetch)
+
+
+def repeat_if_cut_short[T](attempt: Callable[[], T], is_cut_short: Callable[[T], bool]) -> T:
+    """Return the first of up to three results that a busy server did not cut short, or the last one.
+
+    Two slow tries get no third, so that a real fault is still reported soon. The agent, which has no tenacity, does the
+    same in probes/agent/repeats.py.
+    """
+    attempts = Retrying(
+        wait=wait_incrementing(start=0.2, increment=0.8),
+        stop=stop_after_attempt(3) | (stop_after_attempt(2) & stop_after_delay(6)),
+        retry=retry_if_result(is_cut_short),
+        retry_error_callback=lambda state: state.outcome.result() if state.outcome else None,
+    )
+    return attempts(attempt)
 
 
 def log_retry(state: RetryCallState) -> None:

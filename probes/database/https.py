@@ -2,7 +2,6 @@
 
 import gzip
 import http.client
-import math
 import socket
 import ssl
 import zlib
@@ -18,7 +17,7 @@ from meshproof.analysis.formation.members import PlannedMember
 from meshproof.concurrency import map_concurrently
 from meshproof.logs import timed
 from meshproof.model.facts import HealthResponse
-from meshproof.probes.agent.repeats import repeat_if_cut_short
+from meshproof.polling import repeat_if_cut_short
 from meshproof.probes.database.interface import Dialer
 
 MAX_BODY_BYTES = 64 << 20
@@ -80,8 +79,7 @@ def https_get(
     The request is repeated if the server ends the connection without a response, as a busy one does.
     """
     request = partial(_get_once, dialer, region, host, port, path, ca_file, timeout_s=within.total_seconds())
-    response: HttpsResponse = repeat_if_cut_short(request, lambda reply: reply.is_cut_short, math.inf)
-    return response
+    return repeat_if_cut_short(request, lambda reply: reply.is_cut_short)
 
 
 def _get_once(

@@ -356,7 +356,7 @@ def _differing_pool(plan: Plan, pool: AddressPool) -> Finding:
         setting=setting if plan.cni is Cni.CALICO_BGP else None,
         advice=NextCheck(
             f"Find out whether the pool {pool.name} of {pool.region} or `regions[].pod_cidr` in the environment file "
-            "was changed. Restart no pod there until they agree."
+            "was changed. Until they agree, a new pod there may get no planned address."
         ),
     )
 

@@ -4,7 +4,6 @@ The runner makes these connections through a tunnel, because whoever may exec in
 there. TLS ends at the runner, so the pod relays only encrypted bytes.
 """
 
-import math
 import socket
 import ssl
 import time
@@ -18,8 +17,7 @@ from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import COCKROACHDB, DatabasePort, Login, LoginKind
 from meshproof.model.fleet import DatabaseAccess
 from meshproof.model.plan import DatabasePlan
-from meshproof.probes.agent.repeats import repeat_if_cut_short
-from meshproof.probes.agent.tls import BUSY_SQLSTATES
+from meshproof.polling import repeat_if_cut_short
 from meshproof.probes.database.interface import DatabaseError, Dialer
 from meshproof.probes.observers.database_pods import MemberPod
 from meshproof.probes.observers.tls.certificates import HTTP2_PREFACE, HTTP2_SETTINGS
@@ -27,6 +25,9 @@ lazy from meshproof.probes.database import session
 lazy from meshproof.probes.database.session import SqlSession
 
 TIMEOUT = timedelta(seconds=10)
+
+BUSY_SQLSTATES = ("53", "57P03")
+"""Insufficient resources, such as too many connections; and "cannot connect now"."""
 
 FIND_USERS = "SELECT rolname FROM pg_catalog.pg_roles WHERE rolname IN ({})"
 """The query for which users exist. The view needs no privilege in PostgreSQL, and CockroachDB has it too."""
@@ -83,7 +84,7 @@ class ControlClient:
                 return in_pod or str(error) or repr(error), "reset" in in_pod if in_pod else not _is_rejection(error)
             return "", False
 
-        failure, _ = repeat_if_cut_short(connect, lambda result: result[1], math.inf)
+        failure, _ = repeat_if_cut_short(connect, lambda result: result[1])
         accepted, detail = not failure, failure or "logged in"
         return Login(source, member.region, member.name, port, LoginKind.AUTHORIZED, self.access.user, accepted, detail)
 
