@@ -321,6 +321,12 @@ def test_a_rule_for_some_possible_resolvers_needs_a_probe(peer):
     assert with_probes(mesh).verdict(DNS).outcome is Outcome.MET
 
 
+@pytest.mark.parametrize(("peer", "doubt"), [({"toEntities": ["host"]}, False), ({"toCIDR": [f"{CACHE}/32"]}, True)])
+def test_cilium_needs_a_rule_for_the_host_to_reach_its_cache(peer, doubt):
+    mesh = with_dns_rule(querying(with_cache(Mesh(CILIUM), CACHE), CACHE), peer)
+    assert (fails(mesh, DNS), is_in_doubt(mesh)) == (False, doubt)
+
+
 def test_a_probe_from_a_node_without_the_cache_settles_nothing():
     mesh = with_probes(Mesh(CILIUM))
     with_cache(mesh, CACHE, cluster_ip(mesh))

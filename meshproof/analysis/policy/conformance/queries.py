@@ -77,7 +77,8 @@ class DatabaseQueries:
         for pod, protocol in product(self._pods, DNS_PROTOCOLS):
             resolver = resolver_of(self._plan, self._snapshot, pod).on(pod.node)
             allowed = decisions(pod, resolver.address, protocol)
-            optional = str(resolver.address) if resolver.is_usually_translated else ""
+            # Cilium gives an address of the node the identity `host`, so a rule for that suffices.
+            optional = str(resolver.address) if resolver.is_usually_translated or resolver.on_node else ""
             denied = tuple(name for name, is_allowed in allowed.items() if not is_allowed and name != optional)
             if not denied or not any(allowed.values()):
                 continue
