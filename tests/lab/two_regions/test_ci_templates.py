@@ -19,6 +19,7 @@ def test_unchanged_mesh_has_no_drift(lab, meshproof, tmp_path):
     del document["provider"], document["kubeconfig"]
     login, certs = database_access(lab.folder.pki), tmp_path / "workstation"
     certs.mkdir()
+    document["database"]["access"] = {"user": login.user}
     for setting, name in {"ca_file": "ca.crt", "certificate": "client.root.crt", "key": "client.root.key"}.items():
         shutil.copy(getattr(login, setting), certs / name)
         document["database"]["access"][setting] = f"~/.meshproof/certs/{name}"
