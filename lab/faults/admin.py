@@ -74,7 +74,7 @@ class RunningLabAdmin:
 
     def get(self, region: str, path: str) -> dict[str, Any] | None:
         """Return the object at an API path, or None if it does not exist."""
-        return self._call(region, "GET", path, tolerated=HTTPStatus.NOT_FOUND)
+        return self._call(region, "GET", path, tolerated=(HTTPStatus.NOT_FOUND,))
 
     def create(self, region: str, path: str, manifest: dict[str, Any]) -> None:
         """Create an object; a `status` in the manifest is written to its status subresource."""
@@ -90,7 +90,7 @@ class RunningLabAdmin:
             current = (self.get(region, path) or {}).get("metadata", {})
             identity = {key: current[key] for key in ("resourceVersion", "uid", "managedFields") if key in current}
             body = {**manifest, "metadata": manifest["metadata"] | identity}
-            return self._call(region, "PUT", path, body, tolerated=HTTPStatus.CONFLICT) is not None
+            return self._call(region, "PUT", path, body, tolerated=(HTTPStatus.CONFLICT,)) is not None
 
         wait_for(attempt, COMMAND_TIMEOUT, f"an update of {path} in {region} without a conflict")
 
@@ -100,7 +100,8 @@ class RunningLabAdmin:
 
     def preview(self, region: str, path: str, patch: dict[str, Any]) -> dict[str, Any] | None:
         """Return the object as a JSON merge patch would leave it, or None if it would be invalid. Changes nothing."""
-        return self._call(region, "PATCH", f"{path}?dryRun=All", patch, tolerated=HTTPStatus.UNPROCESSABLE_ENTITY)
+        refusals = HTTPStatus.UNPROCESSABLE_ENTITY, HTTPStatus.INTERNAL_SERVER_ERROR  # as for a duplicate nodePort
+        return self._call(region, "PATCH", f"{path}?dryRun=All", patch, tolerated=refusals)
 
     def delete(self, region: str, path: str) -> None:
         """Delete an object without a grace period, and wait for its finalizers. Ignores 404."""
@@ -109,7 +110,7 @@ class RunningLabAdmin:
             return str(current["metadata"]["uid"]) if (current := self.get(region, path)) else None
 
         if deleted := uid():
-            self._call(region, "DELETE", path, {"gracePeriodSeconds": 0}, tolerated=HTTPStatus.NOT_FOUND)
+            self._call(region, "DELETE", path, {"gracePeriodSeconds": 0}, tolerated=(HTTPStatus.NOT_FOUND,))
             wait_for(lambda: uid() != deleted, COMMAND_TIMEOUT, f"the deletion of {path} in {region}")
 
     def wait_healthy(self, timeout: timedelta) -> None:
@@ -127,9 +128,9 @@ class RunningLabAdmin:
         _run_command(command, "lab readiness check", None, check=True, timeout=2 * timeout * self.topology.slowdown)
 
     def _call(
-        self, region: str, method: str, path: str, body: object = None, tolerated: HTTPStatus | None = None
+        self, region: str, method: str, path: str, body: object = None, tolerated: Sequence[HTTPStatus] = ()
     ) -> dict[str, Any] | None:
-        """Send a request to a region's API server; return the JSON response, or None for the `tolerated` status."""
+        """Send a request to a region's API server; return the JSON response, or None for a `tolerated` status."""
         if region not in self._clients:
             self._clients[region] = Transport(str(self.folder.admin_kubeconfig), region)
         request = partial(self._clients[region].request, method, path, body=body, timeout=COMMAND_TIMEOUT.seconds)
@@ -143,7 +144,7 @@ class RunningLabAdmin:
             )
         except HTTPError as error:
             raise FaultError(f"{region}: {method} {path}: {error}") from error
-        if response.status == tolerated:
+        if response.status in tolerated:
             return None
         if response.status >= HTTPStatus.MULTIPLE_CHOICES:
             raise FaultError(f"{region}: {method} {path}: {response.reason} {response.data.decode()}")
