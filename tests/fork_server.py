@@ -80,9 +80,9 @@ def preload():
 
 def fill_caches():
     """Replay a recording, so that no run has to build the grammars, patterns and serializers that all of them use."""
+    from meshproof.judge.results import CheckResult
     from meshproof.model.section import adapter
     from meshproof.model.verdict import Verdict
-    from meshproof.reporting.aggregation import CheckResult
     from meshproof.reporting.loader import FinishedRun
     from meshproof.reporting.writer import write_reports
     from tests.cases.whole_replay import WholeReplay

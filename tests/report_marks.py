@@ -3,7 +3,7 @@
 import json
 import re
 
-from meshproof.reporting.aggregation import MAX_FINDINGS
+from meshproof.judge.results import MAX_FINDINGS
 
 SUBJECTS = {
     "topology": ("NET-ADDR-013", "NET-UNDR-006", "NET-ROUTE-006", "MESH-CP-002", "NET-POD-00", "NET-MTU-002"),

@@ -7,11 +7,12 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from textwrap import shorten
 
+from meshproof.judge.answers import Answer
 from meshproof.lab.faults.reference import LabHealth
 from meshproof.lab.faults.survey import Failure
 from meshproof.model.formatting import format_list
 from meshproof.model.verdict import Outcome
-from meshproof.reporting.model import Answer, Compliance, RootCauseEntry
+from meshproof.reporting.model import Compliance, RootCauseEntry
 from meshproof.storage.files import write_json
 
 FILE = "failures.json"

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address
 
-from meshproof.analysis.diagnosis.partition import cross_region_probes
+from meshproof.analysis.reachability.partition import cross_region_probes
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import Inventory, ReachabilityMatrix
 from meshproof.model.facts.findings import node_gap

@@ -16,7 +16,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from meshproof.analysis.diagnosis.partition import Partitions, find_partitions
+from meshproof.analysis.reachability.partition import Partitions, find_partitions
 from meshproof.gathering.repetition import QUIET_PERIOD, Failure, Repeater, combine
 from meshproof.gathering.replay import RecordingError, read_recorded
 from meshproof.gathering.scheduler import reserve_network

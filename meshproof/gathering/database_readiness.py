@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 from filelock import FileLock
 
-from meshproof.analysis.diagnosis.partition import NodePaths
 from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.reachability.partition import NodePaths
 from meshproof.analysis.service.state import DatabaseState
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError

@@ -12,7 +12,7 @@ from functools import cached_property, partial
 from itertools import count
 from pathlib import Path
 
-from meshproof.analysis.diagnosis.partition import NodePaths, find_dead_paths
+from meshproof.analysis.reachability.partition import NodePaths, find_dead_paths
 from meshproof.gathering import database_readiness
 from meshproof.gathering.firewall import resolve_probe_traffic
 from meshproof.gathering.leftovers import DROP_ATTEMPTS, drop_leftover_databases, leftover_databases, leftover_objects

@@ -9,6 +9,7 @@ the places; an f-string keeps only the text:
 
 # ruff: noqa: D102 - the docstring of each class describes its constructor
 
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network
 from typing import Self
@@ -73,6 +74,11 @@ class Location:
     is_link: bool = field(default=False, compare=False)
     traffic: tuple[Traffic, ...] = ()
     destinations: tuple[Destination, ...] = field(default=(), compare=False)
+
+    @property
+    def ends(self) -> tuple[Place, ...]:
+        """The places and the targets."""
+        return *self.places, *self.targets
 
     @property
     def has_both_ends(self) -> bool:
@@ -185,3 +191,28 @@ def extend_location(subject: str, *about: object) -> Subject:
 def locate(subject: object) -> Location:
     """Return the location of a finding's subject. That of plain text is empty, which means any place."""
     return subject.location if isinstance(subject, Subject) else _ANYWHERE
+
+
+def involves(location: Location, places: Collection[Place]) -> bool:
+    """Return whether a finding's location has all its sources, or all its targets, within `places`.
+
+    For a link, either end suffices. A node or pod is also within `places` if its region is listed.
+    """
+
+    def is_within(place: Place) -> bool:
+        return place in places or Place(place.region) in places
+
+    if location.is_link:
+        return any(map(is_within, location.places))
+    return any(end and all(map(is_within, end)) for end in (location.places, location.targets))
+
+
+def common_place(locations: Sequence[Location]) -> Place | None:
+    """Return the one node or pod, or else the one region, that all locations involve; None if none is unique."""
+    ends = {place for location in locations[:1] for place in location.ends}
+    regions = {Place(place.region) for place in ends}
+    for candidates in (ends - regions, regions):
+        common = [place for place in candidates if all(involves(location, [place]) for location in locations)]
+        if len(common) == 1:
+            return common[0]
+    return None

@@ -1,5 +1,6 @@
 """The result of verifying a requirement, and the rules that derive it from violations and missing facts."""
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass, field, replace
@@ -400,6 +401,12 @@ def worst_outcome(outcomes: Iterable[Outcome]) -> Outcome:
     candidates = list(outcomes)
     applicable = [outcome for outcome in candidates if outcome is not Outcome.NOT_APPLICABLE]
     return max(applicable or candidates, key=lambda outcome: outcome.rank, default=Outcome.NOT_COVERED)
+
+
+def count_verdicts(verdicts: Iterable[Outcome]) -> dict[str, int]:
+    """Return the number of occurrences of each verdict, including zeros."""
+    counted = Counter(verdicts)
+    return {outcome.value: counted[outcome] for outcome in Outcome}
 
 
 def met_controls(controls: Iterable[str], outcomes: Mapping[str, Outcome]) -> list[str]:

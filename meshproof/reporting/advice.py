@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from meshproof.analysis.diagnosis.root_cause import LocatedFinding, RootCause
 from meshproof.analysis.firewall_rules import tunnel_traffic
 from meshproof.analysis.service.liveness import Liveness
 from meshproof.analysis.trace import places_of
+from meshproof.judge.diagnosis.root_cause import LocatedFinding, RootCause
 from meshproof.model.advice import Advice, Fix, FixKind, Kubectl, NextCheck
 from meshproof.model.availability import State
 from meshproof.model.catalogue import Requirement

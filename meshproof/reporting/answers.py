@@ -1,36 +1,36 @@
-"""The answers to the catalogue's questions, derived from the verdicts (docs/reference/answers.md). No I/O."""
+"""Word the answers to the catalogue's questions, which the judge has decided (docs/reference/answers.md). No I/O."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Self
 
-from meshproof.analysis.diagnosis.partition import cross_region_probes
 from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.reachability.partition import cross_region_probes
 from meshproof.analysis.service.measure import coverage_remarks
 from meshproof.analysis.survival.outages import REGION_LOSS_MODES
+from meshproof.judge.answers import (
+    BETWEEN_CLUSTERS,
+    SURVIVAL,
+    Answer,
+    Basis,
+    can_refute,
+    down_places,
+    is_incident,
+    is_relevant,
+)
+from meshproof.judge.results import RequirementResult, RunResults
 from meshproof.model.catalogue import FILE, Question
 from meshproof.model.facts import Enforcement, Inventory, Mtu, PeerKind, ProbeProtocol, ProbeScope, ReachabilityMatrix
 from meshproof.model.fleet import Capability, reads_kernel_routes
 from meshproof.model.formatting import format_list, grouped, pluralize
-from meshproof.model.layer import Layer
 from meshproof.model.plan import DATABASE, Cni, Plan
 from meshproof.model.subjects import Place
-from meshproof.model.verdict import Finding, Outcome, Status
-from meshproof.reporting.aggregation import RequirementResult, RunResults
+from meshproof.model.verdict import Outcome, Status
 from meshproof.reporting.database_state import PresentState
-from meshproof.reporting.model import Answer, AnswerEntry, OutageEntry, count_advisories
-from meshproof.reporting.places import (
-    RegionPair,
-    common_place,
-    describe_locations,
-    describe_partition,
-    involves,
-    name_places,
-)
+from meshproof.reporting.model import AnswerEntry, OutageEntry, count_advisories
+from meshproof.reporting.places import RegionPair, describe_locations, describe_partition, name_places
 
 MAX_TITLE_PORTS = 3
-SURVIVAL = "survival"
-BETWEEN_CLUSTERS = "NET-POD-002"
 NAMES = "NET-DNS-006"
 NODES = "NET-ADDR-013"
 PLACEMENT = "DB-SURV-012"
@@ -118,34 +118,16 @@ def answer_questions(
     """
     measured = measured or Measured()
     evidence = {} if access is None else _describe_evidence(results, plan, access, measured)
-    if database and not _is_incident(results, database, after_outages=bool(outages), has_failed=bool(blocking)):
+    if database and not is_incident(results, database, after_outages=bool(outages), has_failed=bool(blocking)):
         database = None
     run = _Run(
         results, plan, access or (), evidence, stand_ins, outages, measured, database, file, whole_run, bool(blocking)
     )
-    return tuple(_answer(_Basis.of(question, results, blocking), run) for question in results.questions)
-
-
-def _is_incident(results: RunResults, database: PresentState, *, after_outages: bool, has_failed: bool) -> bool:
-    """Return whether something is down or degraded, so that the answers must use the database's present state.
-
-    If the run injected outages, this is true only if the run fails and leaves the database degraded.
-    """
-    if after_outages:
-        return has_failed and database.is_degraded
-    failing = {row.requirement.id for row in results.rows if Status.FAILS in row.statuses}
-    was_degraded = any(row.withheld for row in results.rows)
-    return database.is_degraded or was_degraded or BETWEEN_CLUSTERS in failing or bool(_down_places(results.rows))
+    return tuple(_answer(Basis.of(question, results, blocking), run) for question in results.questions)
 
 
 def _uncovered_nodes(results: RunResults) -> list[Place]:
-    return _down_places([row for row in results.rows if row.requirement.id == NODES])
-
-
-def _down_places(rows: Sequence[RequirementResult]) -> list[Place]:
-    violations = (violation for row in rows for violation in row.violations if violation.finding.status is Status.FAILS)
-    down = (violation for violation in violations if violation.finding.layer is Layer.AVAILABILITY)
-    return list(dict.fromkeys(place for violation in down for place in violation.location.places))
+    return down_places([row for row in results.rows if row.requirement.id == NODES])
 
 
 @dataclass(frozen=True)
@@ -168,141 +150,13 @@ class _Run:
     has_failed: bool
 
 
-@dataclass(frozen=True)
-class _Basis:
-    """The requirement results that decide one question of the report, grouped by their effect on the answer.
-
-    `violated` omits the advisories. `failed` has the essential requirements that fail the gate without making the
-    answer "no", and `root_causes` the related ones that fail it and follow from no other violation. `holds_except`
-    maps the id of an undecided requirement to the only places where it is unverified.
-    """
-
-    question: Question
-    essential: list[RequirementResult]
-    met: list[RequirementResult]
-    undecided: list[RequirementResult]
-    failed: list[RequirementResult]
-    root_causes: list[RequirementResult]
-    waived: list[RequirementResult]
-    advisories: list[RequirementResult]
-    violated: list[RequirementResult]
-    refuting: list[RequirementResult]
-    holds_except: Mapping[str, Sequence[Place]]
-
-    @classmethod
-    def of(cls, question: Question, results: RunResults, blocking: Collection[str]) -> Self:
-        decisive = dict.fromkeys((*question.refuted_by, *question.essential))
-        rows = [results.row(identifier) for identifier in decisive | dict.fromkeys(question.related)]
-        essential = [row for row in map(results.row, question.essential) if row.verdict is not Outcome.NOT_APPLICABLE]
-        own = {*question.essential, *question.related}
-        rows = [row for row in rows if row.requirement.id in own or _is_relevant(row, question)]
-        violated = [row for row in rows if Status.FAILS in row.statuses]
-        refuting = [row for row in violated if _refutes(row, question)]
-        undecided = [row for row in essential if Status.UNDECIDED in row.statuses or row.partial]
-        failed = [row for row in essential if row in violated or row.requirement.id in blocking]
-        related = [row for row in violated if row not in essential and row not in refuting]
-        waived = [row for row in map(results.row, decisive) if row.verdict is Outcome.WAIVED]
-        divisible = [] if question.name == SURVIVAL else undecided  # a quorum is no property of a part
-        unverified = {row.requirement.id: _unverified_places(row, results) for row in divisible}
-        return cls(
-            question=question,
-            essential=essential,
-            met=[row for row in essential if row.verdict is Outcome.MET],
-            undecided=[row for row in undecided if row not in refuting],
-            failed=[row for row in failed if row not in refuting and row not in undecided],
-            root_causes=[row for row in related if row.requirement.id in blocking and not row.follows_from],
-            waived=[row for row in waived if row in essential or _is_relevant(row, question)],
-            advisories=[row for row in rows if row.advisory],
-            violated=violated,
-            refuting=refuting,
-            holds_except={identifier: places for identifier, places in unverified.items() if places},
-        )
-
-    @property
-    def answer(self) -> Answer:
-        if self.refuting:
-            return Answer.NO
-        if self.waived or self.failed or self.holds_except:
-            return Answer.PARTLY
-        if self.undecided == self.essential:
-            return Answer.NOT_TESTED
-        if self.undecided:
-            return Answer.PARTLY
-        if not self.met:
-            return Answer.NOT_TESTED
-        return Answer.PARTLY if self.root_causes else Answer.YES
-
-    @property
-    def unmet(self) -> tuple[str, ...]:
-        """The ids of the requirements that prevent the answer "yes"."""
-        rows = *self.refuting, *self.failed, *self.root_causes, *self.waived, *self.undecided
-        return tuple(row.requirement.id for row in rows)
-
-    @property
-    def stated(self) -> RequirementResult | None:
-        """The requirement result from which the answer's sentence is made; None if there is none."""
-        verified = (row for row in self.essential if row in self.met or row.requirement.id in self.holds_except)
-        with_advisory = (row for row in self.essential if self.answer is Answer.PARTLY and row not in self.undecided)
-        return next(iter((*self.refuting, *self.waived, *verified, *self.failed, *with_advisory)), None)
-
-    @property
-    def worst_undecided(self) -> RequirementResult | None:
-        """The undecided requirement with the worst verdict and, among those, the most prerequisites; or None.
-
-        Its prerequisites usually include those of the other undecided requirements.
-        """
-        return max(self.undecided, key=lambda row: (row.verdict.rank, _prerequisites(row)), default=None)
-
-
-def _unverified_places(row: RequirementResult, results: RunResults) -> list[Place]:
-    """Return the regions, nodes or pods to which an inconclusive requirement's missing facts are confined.
-
-    The requirement is met everywhere else. The result is [] if that is not known, or it is not inconclusive.
-    """
-    if row.verdict is not Outcome.INCONCLUSIVE or row.partial:
-        return []
-    decided = (Outcome.MET, Outcome.NOT_APPLICABLE)
-    checks = [check for check in row.checks if check.verdict not in decided and not check.is_omitted]
-    if not all(check.examined and check.locations and not check.lacks_reference for check in checks):
-        return []
-    gaps = [location for check in checks for location in check.locations]
-    down = [place for place in _down_places(results.rows) if any(involves(gap, [place]) for gap in gaps)]
-    if all(involves(gap, down) for gap in gaps):
-        return down
-    common = common_place(gaps)
-    return [common] if common else []
-
-
-def _refutes(row: RequirementResult, question: Question) -> bool:
-    if row.requirement.id not in question.refuted_by:
-        return False
-    findings = [located.finding for located in row.violations]
-    if not findings:
-        return True
-    return any(finding.status is Status.FAILS and _can_refute(finding, question) for finding in findings)
-
-
-def _can_refute(finding: Finding, question: Question) -> bool:
-    return finding.refutes is None or question.name in finding.refutes
-
-
-def _is_relevant(row: RequirementResult, question: Question) -> bool:
-    """Return whether a requirement's result can make the answer to `question` "no"; True if it has no findings."""
-    findings = [located.finding for located in row.violations]
-    findings = findings or [finding for check in row.checks for finding in check.findings]
-    return not findings or any(_can_refute(finding, question) for finding in findings)
-
-
-def _prerequisites(row: RequirementResult) -> int:
-    return row.deciding_check.steps_to_enable if row.deciding_check else 0
-
-
-def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
+def _answer(basis: Basis, run: _Run) -> AnswerEntry:
     source = basis.stated or next(iter(basis.undecided), None)
     answer, sentence = basis.answer, _sentence(basis, run)
     notes, step = list(_notes(basis, run)), _next_step(basis, run)
     if run.database and basis.question.name == SURVIVAL and basis.essential:
-        answer, sentence = _answer_in_incident(basis, run.database, sentence, has_failed=run.has_failed)
+        answer = basis.answer_in_incident(run.database, has_failed=run.has_failed)
+        sentence = _sentence_in_incident(basis, run.database, sentence)
         present = "" if run.has_failed else _lower_first(run.database.text)  # a failed run shows it separately
         notes = [present, "waived" if basis.waived else "", _stand_in_note(basis.question, run.stand_ins)]
         step = step if basis.waived and not basis.undecided else ""  # an incident is no time to test an outage
@@ -323,27 +177,18 @@ def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
     )
 
 
-def _answer_in_incident(
-    basis: _Basis, database: PresentState, sentence: str, *, has_failed: bool
-) -> tuple[Answer, str]:
-    """Return the answer and sentence about survival during an incident: what one more loss would do now.
-
-    Well-placed replicas alone do not show that. The given `sentence` is kept if a violation makes the answer "no" and
-    the database's present state adds nothing.
-    """
+def _sentence_in_incident(basis: Basis, database: PresentState, sentence: str) -> str:
+    """Return what one more loss would do now; `sentence` if it has a violation, to which the state adds nothing."""
     state = database.state
     if state.quorum.holds is False:
-        return Answer.NO, "; ".join(filter(None, (database.headline, database.next_loss)))
-    if basis.refuting and not state.fault and not state.losses:  # the violation says best what a loss would do
-        return Answer.NO, sentence
+        return "; ".join(filter(None, (database.headline, database.next_loss)))
+    if basis.refuting and not state.fault and not state.losses:
+        return sentence
     text = database.next_loss or database.headline
-    text = text[0].upper() + text[1:]
-    if basis.refuting or (has_failed and database.is_next_loss_fatal):
-        return Answer.NO, text
-    return (Answer.PARTLY if state.quorum.holds or basis.answer is Answer.YES else basis.answer), text
+    return text[0].upper() + text[1:]
 
 
-def _with_limits(sentence: str, basis: _Basis, run: _Run) -> str:
+def _with_limits(sentence: str, basis: Basis, run: _Run) -> str:
     """Prefix an answer's sentence with its caveats, such as "Waived:".
 
     They must be in the sentence itself, because the terminal output of a failed run omits the answers' notes.
@@ -369,7 +214,7 @@ def _apart_from_down(places: Sequence[Place], sentence: str) -> str:
     return f"Apart from the faulty {'node' if len(places) == 1 else 'nodes'}, {_lower_first(sentence)}"
 
 
-def _reason_for_doubt(basis: _Basis, *, is_prediction: bool) -> str:
+def _reason_for_doubt(basis: Basis, *, is_prediction: bool) -> str:
     """Return a prefix for an answer's sentence, such as "Some tests did not run, but"; "" if none is needed."""
     is_unaffected = basis.answer is Answer.YES and all(row.follows_from for row in basis.violated)
     if basis.failed or (basis.violated and not is_unaffected):
@@ -401,7 +246,7 @@ def _declared_ports(plan: Plan) -> str:
     return "declared ports"
 
 
-def _sentence(basis: _Basis, run: _Run) -> str:
+def _sentence(basis: Basis, run: _Run) -> str:
     row = basis.stated
     if row is None:
         return _gap_sentence(basis) or _absence_sentence(basis, run.plan)
@@ -414,31 +259,31 @@ def _sentence(basis: _Basis, run: _Run) -> str:
     return downtime or basis.question.essential[identifier].format_map(_sentence_fields(run, len(run.plan.regions)))
 
 
-def _gap_sentence(basis: _Basis) -> str:
+def _gap_sentence(basis: Basis) -> str:
     """Return an answer's sentence that says where facts are missing, such as "No result in us-east-1"; or ""."""
     checks = (check for row in basis.undecided for check in row.checks if check.verdict is Outcome.INCONCLUSIVE)
     gaps = [location for check in checks for location in check.locations]
     return f"No result {describe_locations(gaps)}".rstrip() if gaps else ""
 
 
-def _absence_sentence(basis: _Basis, plan: Plan) -> str:
+def _absence_sentence(basis: Basis, plan: Plan) -> str:
     """Return the answer's sentence about open ports if the plan has a database but no `policy`; otherwise ""."""
     is_absent = basis.question.name == "ports" and plan.database and plan.policy is None
     return "The file declares no allowed flows, so any port may be open" if is_absent else ""
 
 
-def _violation_sentence(row: RequirementResult, basis: _Basis, run: _Run) -> str:
+def _violation_sentence(row: RequirementResult, basis: Basis, run: _Run) -> str:
     """Return an answer's sentence for a violated requirement: what is wrong, and where."""
     identifier, question = row.requirement.id, basis.question
     findings = [located for located in row.violations if located.finding.status is Status.FAILS] or list(row.violations)
     if any(located.finding.concerns_file for located in findings):
         return "The environment file is outdated, so this cannot be verified in full"
     sentence = f"{identifier} is {row.verdict.value if row in basis.failed else 'violated'}"
-    if row in basis.refuting or (row in basis.waived and _is_relevant(row, question)):
+    if row in basis.refuting or (row in basis.waived and is_relevant(row, question)):
         # A test pod stands for a pod that starts now. Policy may still admit those that have been running.
         database_pods = "Database pods" if run.measured.enters_pods else "New database pods"
         sentence = question.refuted_by.get(identifier, sentence).format(database_pods=database_pods)
-        findings = [located for located in findings if _can_refute(located.finding, question)]
+        findings = [located for located in findings if can_refute(located.finding, question)]
     regions = [region.name for region in run.plan.regions]
     if identifier == BETWEEN_CLUSTERS and (partition := describe_partition(regions, run.measured.pairs)):
         return partition
@@ -522,7 +367,7 @@ def _describe_downtime(outages: Sequence[OutageEntry]) -> str:
     return f"The longest downtime in an outage was {bound}{worst.rto_s:.1f} s, of {worst.budget_s:g} s allowed"
 
 
-def _notes(basis: _Basis, run: _Run) -> Iterator[str]:
+def _notes(basis: Basis, run: _Run) -> Iterator[str]:
     """Yield the notes that qualify an answer's sentence, or say why there is none. Some may be empty."""
     question = basis.question
     if basis.answer in (Answer.YES, Answer.PARTLY):
@@ -537,7 +382,7 @@ def _notes(basis: _Basis, run: _Run) -> Iterator[str]:
         yield _stand_in_note(question, run.stand_ins)
 
 
-def _reservations(basis: _Basis, plan: Plan) -> Iterator[str]:
+def _reservations(basis: Basis, plan: Plan) -> Iterator[str]:
     """Yield short caveats, such as "waived" or a count of advisories, for an answer that no violation makes "no"."""
     if basis.waived:
         yield "waived"
@@ -552,7 +397,7 @@ def _reservations(basis: _Basis, plan: Plan) -> Iterator[str]:
         yield from coverage_remarks(plan)
 
 
-def _why_undecided(basis: _Basis) -> str:
+def _why_undecided(basis: Basis) -> str:
     if not basis.essential:
         return "does not apply to this design"
     row = basis.worst_undecided
@@ -634,7 +479,7 @@ def _pod_evidence(plan: Plan, *, from_database: bool) -> str:
     return "from probe pods, not the database's pods" if plan.database else "from probe pods"
 
 
-def _next_step(basis: _Basis, run: _Run) -> str:
+def _next_step(basis: Basis, run: _Run) -> str:
     """Return the user's next step towards the answer "yes"; "" if there is none, or a violation fails the run."""
     if basis.failed or any(Status.FAILS in row.statuses for row in run.results.rows):
         return ""

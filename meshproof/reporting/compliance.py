@@ -11,10 +11,12 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from meshproof.analysis.diagnosis.contradictions import Contradiction, MeshFacts, find_contradictions
-from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
-from meshproof.analysis.diagnosis.root_cause import LocatedFinding, RootCause
-from meshproof.analysis.diagnosis.traced_losses import traced_losses
+from meshproof.judge.diagnosis.contradictions import Contradiction, MeshFacts, find_contradictions
+from meshproof.judge.diagnosis.policy_disagreements import find_disagreements
+from meshproof.judge.diagnosis.root_cause import LocatedFinding, RootCause
+from meshproof.judge.diagnosis.traced_losses import traced_losses
+from meshproof.judge.gate import Gate
+from meshproof.judge.results import CheckResult, RequirementResult
 from meshproof.kube.redaction import MASK, redact
 from meshproof.logs import ignore_errors
 from meshproof.model.advice import Command, Fix, Kubectl, NextCheck
@@ -42,10 +44,9 @@ from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
 from meshproof.model.formatting import escape_controls
 from meshproof.model.setup import Correction
 from meshproof.model.subjects import Location
-from meshproof.model.verdict import Finding, Outcome, Setting, conclude
+from meshproof.model.verdict import Finding, Outcome, Setting, conclude, count_verdicts
 from meshproof.model.version import VERSION
 from meshproof.reporting.advice import Advisor, fixes_of
-from meshproof.reporting.aggregation import CheckResult, RequirementResult
 from meshproof.reporting.answers import Measured, answer_questions
 from meshproof.reporting.changes import describe_changes
 from meshproof.reporting.confirm import (
@@ -57,8 +58,7 @@ from meshproof.reporting.confirm import (
     show_setting_command,
 )
 from meshproof.reporting.database_state import PresentState
-from meshproof.reporting.gate import Gate, describe_risk
-from meshproof.reporting.loader import FactReader, read_optional
+from meshproof.reporting.gate import describe_coverage, describe_risk, marks_of, waiver_data
 from meshproof.reporting.model import (
     AnswerEntry,
     AreaTotals,
@@ -68,7 +68,6 @@ from meshproof.reporting.model import (
     OutageEntry,
     RequirementEntry,
     TraceEntry,
-    count_verdicts,
     label_result,
 )
 from meshproof.reporting.outages import outages_data, survival_data
@@ -76,7 +75,7 @@ from meshproof.reporting.restart_limits import describe_restart_limits
 from meshproof.reporting.steps import confirmed_steps
 from meshproof.reporting.traces.entries import write_traces
 from meshproof.storage.evidence import EvidenceRecord, describe_file
-from meshproof.storage.facts import facts_file
+from meshproof.storage.facts import FactReader, facts_file, read_optional
 from meshproof.storage.manifest import Manifest, Provenance
 from meshproof.storage.run_folder import Run, count_retries
 
@@ -134,7 +133,7 @@ class Report:
         if self.problem and not self.fleet:  # without the plan, it is unknown which requirements apply
             return "no requirement was checked"
         parts = [f"stopped because {self.stopped}"] if self.stopped else []
-        parts.append(self.gate.coverage)
+        parts.append(describe_coverage(self.gate))
         if self.fleet and self.fleet.provider == "lab" and not self.replay:  # as in a CI job that lacks --env
             parts.append("verified a lab, not your clusters")
         return "; ".join(parts)
@@ -227,7 +226,7 @@ def _data(report: Report) -> dict[str, Any]:
             "applicable": gate.applicable,
             "blocking": [row.requirement.id for row in gate.blocking],
         },
-        "waivers": gate.waiver_data,
+        "waivers": waiver_data(gate),
         "environment": _environment(report.environment, fleet, run.facts, report.inventory),
         "counts": gate.results.counts,
         "areas": _areas(gate.results.rows),
@@ -320,7 +319,7 @@ def _row(row: RequirementResult, report: Report, shared: Sequence[EvidenceRecord
         advisory=row.advisory,
         risk=describe_risk(requirement) if row.advisory else "",
         gate=report.gate.effect_of(row).text,
-        marks=report.gate.marks_of(row),
+        marks=marks_of(report.gate, row),
         in_scope=report.gate.in_scope(row),
         verdict=row.verdict,
         expected=row.expected,

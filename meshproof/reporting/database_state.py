@@ -1,9 +1,9 @@
 """Put the state of the database into words: its quorum, its live members, and the effect of one more loss. No I/O."""
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC
 from operator import attrgetter
+from typing import Self
 
 from meshproof.analysis.formation.members import count_planned_nodes, database_of, has_primary
 from meshproof.analysis.formation.placement import is_declared
@@ -11,6 +11,7 @@ from meshproof.analysis.service.health import check_canaries, failing_heartbeats
 from meshproof.analysis.service.liveness import Liveness, Member
 from meshproof.analysis.service.quorum import Loss, has_system_range
 from meshproof.analysis.service.state import DatabaseState
+from meshproof.judge.outlook import Outlook
 from meshproof.model.facts import Database, Gateway, Placement
 from meshproof.model.formatting import format_alternatives, format_list, grouped
 from meshproof.model.plan import Plan
@@ -22,34 +23,13 @@ _OWNER_NAMES = {"timeseries": "the DB Console's graphs"}
 TOLERATED = "the replicas tolerate one more loss"
 
 
-@dataclass(frozen=True)
-class PresentState:
-    """The database's state at the end of a run, in words. `next_loss`, `canaries` and `time` are clauses, or "".
+class PresentState(Outlook):
+    """An outlook in words. `next_loss`, `canaries` and `time` are clauses, or ""."""
 
-    Attributes:
-        state: the assessment of the database's members and quorum when it was last read.
-        failure: why there is no present reading: "it could not be read again: ...".
-        refusal: returns why the outage guard would refuse a database outage, apart from `state.problem`, or "".
-    """
-
-    state: DatabaseState
-    failure: str = ""
-    refusal: Callable[[], str] = str
-
-    @property
-    def is_degraded(self) -> bool:
-        """Whether the database has a fault, or may have one since it was last read."""
-        return bool(self.failure or self.state.fault)
-
-    @property
-    def is_next_loss_fatal(self) -> bool:
-        """Whether a member is down, and it is certain that the loss of one more member or region stops the database."""
-        state = self.state
-        if not _with_liveness(state, Liveness.DEAD):
-            return False
-        if has_system_range(state.needs_unready):
-            return True
-        return any(loss.is_certain and has_system_range(loss.units) for loss in state.losses)
+    @classmethod
+    def of(cls, outlook: Outlook) -> Self:
+        """Return the words for an outlook."""
+        return cls(outlook.state, outlook.failure, outlook.refusal)
 
     @property
     def headline(self) -> str:

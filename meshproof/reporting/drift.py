@@ -6,9 +6,9 @@ from pathlib import Path
 
 from meshproof.analysis.drift.compare import DECIDED, FAMILIES, Snapshot, compare
 from meshproof.analysis.drift.model import Category, Drift
+from meshproof.judge.gate import EXIT_MET, EXIT_UNDECIDED, EXIT_VIOLATED
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.errors import ReportError
-from meshproof.reporting.gate import EXIT_MET, EXIT_UNDECIDED, EXIT_VIOLATED
 from meshproof.reporting.loader import COMPLIANCE_JSON, FinishedRun, load_run
 from meshproof.reporting.model import Compliance
 from meshproof.storage.facts import facts_file

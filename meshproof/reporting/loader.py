@@ -4,7 +4,6 @@ import hashlib
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import Any, cast
 
 from pydantic import ValidationError
 
@@ -12,27 +11,13 @@ from meshproof.model.fleet import Fleet
 from meshproof.reporting.errors import ReportError
 from meshproof.reporting.integrity import listed_digests
 from meshproof.reporting.model import Compliance
-from meshproof.storage.facts import facts_file, read_facts
+from meshproof.storage.facts import FactReader, read_optional
 from meshproof.storage.manifest import MANIFEST, verify_manifest
 
 COMPLIANCE_JSON = "compliance.json"
 
 _INPUTS = (COMPLIANCE_JSON, MANIFEST, "fleet.json", "facts/", "survival/")
 """Prefixes of the paths that reports are rendered from, besides the evidence."""
-
-
-class FactReader:
-    """A reader of the facts/ folder of a run whose gathering has ended. Each file is parsed only once."""
-
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self._families: dict[str, Any] = {}
-
-    def read[F](self, family: str, kind: type[F]) -> F | None:
-        """Parse the facts file of `family` ("routing") as `kind`; None if missing or in another version's format."""
-        if family not in self._families:
-            self._families[family] = read_optional(facts_file(self._folder, family), kind)
-        return cast(F | None, self._families[family])
 
 
 @dataclass(frozen=True)
@@ -54,14 +39,6 @@ class FinishedRun:
     @cached_property
     def _facts(self) -> FactReader:
         return FactReader(self.folder / "facts")
-
-
-def read_optional[F](path: Path, kind: type[F]) -> F | None:
-    """Read a file that a report can do without; None if it is missing or invalid."""
-    try:
-        return read_facts(path, kind)
-    except OSError, ValueError:
-        return None
 
 
 def load_run(folder: Path) -> FinishedRun:

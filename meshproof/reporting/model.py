@@ -4,15 +4,15 @@ import json
 from collections import Counter
 from collections.abc import Iterable
 from datetime import date, datetime
-from enum import Enum
 from pathlib import Path
 from typing import Annotated, Literal, Self, get_args
 
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, PlainSerializer, model_validator
 
-from meshproof.analysis.diagnosis.contradictions import Contradiction
 from meshproof.analysis.drift.model import Drift
 from meshproof.analysis.trace import FieldChange, Loss
+from meshproof.judge.answers import Answer
+from meshproof.judge.diagnosis.contradictions import Contradiction
 from meshproof.model.advice import FixKind
 from meshproof.model.catalogue import Level, Method, Severity
 from meshproof.model.facts.trace import TracedFlow
@@ -23,7 +23,7 @@ from meshproof.model.plan import GateScope
 from meshproof.model.setup import SetupStep
 from meshproof.model.subjects import InOutage
 from meshproof.model.unreachable import REQUIREMENT as NODES_REQUIREMENT
-from meshproof.model.verdict import Finding, Outcome, Setting
+from meshproof.model.verdict import Finding, Outcome, Setting, count_verdicts
 from meshproof.storage.evidence import EvidenceRecord
 
 SCHEMA_FILE = Path(__file__).parents[2] / "docs/reference/compliance.schema.json"
@@ -210,20 +210,6 @@ class RequirementEntry(_Model):
     def unfinished(self) -> bool:
         """Whether the requirement is inconclusive because the run ended before its checks did."""
         return self.verdict is Outcome.INCONCLUSIVE and not self.ended
-
-
-class Answer(str, Enum):
-    """The answer to a question."""
-
-    YES = "yes"
-    NO = "no"
-    PARTLY = "partly"
-    NOT_TESTED = "not-tested"
-
-    @property
-    def label(self) -> str:
-        """The words that reports show for the answer."""
-        return self.value.replace("-", " ")
 
 
 class AnswerEntry(_Model):
@@ -575,12 +561,6 @@ def label_verdict(verdict: Outcome, marks: Iterable[MarkEntry]) -> str:
 def label_result(result: str) -> str:
     """Return the gate's result as reports show it: "PASSED (incomplete)" for INCOMPLETE, and others unchanged."""
     return "PASSED (incomplete)" if result == "INCOMPLETE" else result
-
-
-def count_verdicts(verdicts: Iterable[Outcome]) -> dict[str, int]:
-    """Return the number of occurrences of each verdict, including zeros."""
-    counted = Counter(verdicts)
-    return {outcome.value: counted[outcome] for outcome in Outcome}
 
 
 def format_counts(verdicts: Iterable[Outcome]) -> str:

@@ -13,8 +13,7 @@ from meshproof.analysis.survival.network import find_interruptions, network_samp
 from meshproof.analysis.survival.outages import surviving_regions
 from meshproof.model.facts import Database, Milestone, Outage
 from meshproof.model.plan import Plan
-from meshproof.reporting.loader import read_optional
-from meshproof.storage.facts import facts_file, read_outages
+from meshproof.storage.facts import facts_file, read_optional, read_outages
 from meshproof.storage.files import write_text
 from meshproof.storage.run_folder import Run
 lazy from meshproof.reporting.timeline import draw_timeline

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import permutations
 
 from meshproof.model.formatting import format_alternatives, format_list, grouped
-from meshproof.model.subjects import Location, NodeRef, Place, PodRef
+from meshproof.model.subjects import Location, NodeRef, Place, PodRef, common_place
 
 RegionPair = tuple[str, str]
 
@@ -18,8 +18,8 @@ def describe_locations(locations: Iterable[Location]) -> str:
     phrases = list(dict.fromkeys(map(_describe_path, paths)))
     if len(phrases) > 1:
         phrases = [_summarize_paths(paths)]
-    on_paths = {place for path in paths for place in _ends(path)}
-    if points := [place for location in located for place in _ends(location) if place not in on_paths]:
+    on_paths = {place for path in paths for place in path.ends}
+    if points := [place for location in located for place in location.ends if place not in on_paths]:
         phrases.append(_describe_points(points))
     return ", and ".join(phrases)
 
@@ -33,10 +33,6 @@ def _name(place: Place) -> str:
     if place.pod:
         return PodRef(place.region, place.pod)
     return NodeRef(place.region, place.node) if place.node else place.region
-
-
-def _ends(location: Location) -> tuple[Place, ...]:
-    return *location.places, *location.targets
 
 
 def _condense(places: Iterable[Place]) -> list[Place]:
@@ -65,33 +61,8 @@ def _describe_path(path: Location) -> str:
 def _summarize_paths(paths: Sequence[Location]) -> str:
     if common := common_place(paths):
         return f"on paths of {_name(common)}"
-    regions = sorted({place.region for path in paths for place in _ends(path)})
+    regions = sorted({place.region for path in paths for place in path.ends})
     return f"on paths of {format_list(regions)}"
-
-
-def involves(location: Location, places: Collection[Place]) -> bool:
-    """Return whether a finding's location has all its sources, or all its targets, within `places`.
-
-    For a link, either end suffices. A node or pod is also within `places` if its region is listed.
-    """
-
-    def is_within(place: Place) -> bool:
-        return place in places or Place(place.region) in places
-
-    if location.is_link:
-        return any(map(is_within, location.places))
-    return any(end and all(map(is_within, end)) for end in (location.places, location.targets))
-
-
-def common_place(locations: Sequence[Location]) -> Place | None:
-    """Return the one node or pod, or else the one region, that all locations involve; None if none is unique."""
-    ends = {place for location in locations[:1] for place in _ends(location)}
-    regions = {Place(place.region) for place in ends}
-    for candidates in (ends - regions, regions):
-        common = [place for place in candidates if all(involves(location, [place]) for location in locations)]
-        if len(common) == 1:
-            return common[0]
-    return None
 
 
 def describe_partition(regions: Sequence[str], results: Mapping[RegionPair, Collection[bool]]) -> str:

@@ -7,11 +7,11 @@ from itertools import zip_longest
 from math import ceil
 from typing import NamedTuple
 
+from meshproof.judge.answers import SURVIVAL, Answer
 from meshproof.model.formatting import escape_controls, format_list, grouped, pluralize
 from meshproof.model.verdict import Finding, Outcome, Verdict
-from meshproof.reporting.answers import SURVIVAL
 from meshproof.reporting.gate import WAIVER_LINE
-from meshproof.reporting.model import Answer, AnswerEntry, Compliance, RequirementEntry, RootCauseEntry
+from meshproof.reporting.model import AnswerEntry, Compliance, RequirementEntry, RootCauseEntry
 
 SCREEN_COLUMNS = 120
 SCREEN_ROWS = 23

@@ -12,7 +12,7 @@ from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 from itertools import count
 
-from meshproof.analysis.diagnosis.partition import NodePaths
+from meshproof.analysis.reachability.partition import NodePaths
 from meshproof.analysis.routing.convergence import (
     ConvergenceHistory,
     ExpectedChange,

@@ -4,7 +4,7 @@ import hashlib
 import json
 from contextlib import suppress
 from pathlib import Path
-from typing import cast
+from typing import Any, cast
 
 from meshproof.logs import ignore_errors
 from meshproof.model.errors import RequirementInconclusive, gap_reason
@@ -107,3 +107,25 @@ def read_failure(path: Path) -> RequirementInconclusive:
     data = json.loads(path.read_text(encoding="utf-8"))
     reason = data["gap_reason"]
     return RequirementInconclusive(data["message"], GapReason(reason) if reason else None)
+
+
+class FactReader:
+    """A reader of the facts/ folder of a run whose gathering has ended. Each file is parsed only once."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._families: dict[str, Any] = {}
+
+    def read[F](self, family: str, kind: type[F]) -> F | None:
+        """Parse the facts file of `family` ("routing") as `kind`; None if missing or in another version's format."""
+        if family not in self._families:
+            self._families[family] = read_optional(facts_file(self._folder, family), kind)
+        return cast(F | None, self._families[family])
+
+
+def read_optional[F](path: Path, kind: type[F]) -> F | None:
+    """Read a file that a report can do without; None if it is missing or invalid."""
+    try:
+        return read_facts(path, kind)
+    except OSError, ValueError:
+        return None

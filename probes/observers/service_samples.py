@@ -9,8 +9,8 @@ from functools import partial
 from ipaddress import IPv4Address
 from itertools import cycle
 
-from meshproof.analysis.diagnosis.partition import NOT_ATTEMPTED, NodePaths
 from meshproof.analysis.dns.zones import DEFINITIVE_RCODES
+from meshproof.analysis.reachability.partition import NOT_ATTEMPTED, NodePaths
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, ProbeOutcome, SampleKind, ServiceSample

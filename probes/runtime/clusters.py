@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Self
 
-from meshproof.analysis.diagnosis.partition import NodePaths
+from meshproof.analysis.reachability.partition import NodePaths
 from meshproof.analysis.scope import mesh_namespaces
 from meshproof.kube.absence import ObservedCluster
 from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster

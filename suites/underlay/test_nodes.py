@@ -14,7 +14,7 @@ from statistics import median
 from typing import NamedTuple
 
 from meshproof import NodeRef, ObjectRef, PathRef, RegionRef, not_applicable, not_tested, requirement
-from meshproof.analysis.diagnosis.partition import find_dead_paths
+from meshproof.analysis.reachability.partition import find_dead_paths
 from meshproof.analysis.routing.expected import list_border_nodes, planned_nodes
 from meshproof.analysis.routing.mesh_fixes import KVSTORE, ready_kvstores
 from meshproof.analysis.underlay.nodes import (

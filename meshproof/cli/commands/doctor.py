@@ -19,6 +19,9 @@ from meshproof.cli.output import StatusLine, json_option
 from meshproof.gathering.dry_run import Diagnostic, check_admission
 from meshproof.gathering.on_demand import check_database
 from meshproof.gathering.unreachable import find_unreachable
+from meshproof.judge.answers import Answer
+from meshproof.judge.gate import EXIT_UNDECIDED, EXIT_VIOLATED, Gate
+from meshproof.judge.results import RequirementResult, RunResults
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
@@ -44,10 +47,8 @@ from meshproof.provision.errors import ProvisionError
 from meshproof.provision.extras import extras_for, has_extra, missing_extra
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.providers.attach import AttachProvider, planned_fleet
-from meshproof.reporting.aggregation import RequirementResult, RunResults
 from meshproof.reporting.answers import answer_questions
-from meshproof.reporting.gate import EXIT_UNDECIDED, EXIT_VIOLATED, Gate
-from meshproof.reporting.model import Answer, AnswerEntry
+from meshproof.reporting.model import AnswerEntry
 from meshproof.reporting.terminal import format_answers
 from meshproof.scenarios.survival.experiments import OutageSelection
 from meshproof.suites.policy import test_coverage

@@ -11,6 +11,7 @@ from pathlib import Path
 import click
 
 from meshproof.cli.draft.environment import dns_label, draft_environment, load_draft
+from meshproof.judge.gate import EXIT_UNDECIDED
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.config import default_kubeconfig, read_kubeconfig
 from meshproof.kube.errors import KubeconfigError, suppress_status
@@ -19,7 +20,6 @@ from meshproof.model.tier import DECLARABLE
 from meshproof.provision.connection import connected
 from meshproof.provision.environment.errors import EnvironmentFileError, one_of
 from meshproof.provision.errors import ProvisionError
-from meshproof.reporting.gate import EXIT_UNDECIDED
 from meshproof.storage.files import describe_write_error, write_files
 
 STDOUT = Path("-")

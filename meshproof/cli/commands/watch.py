@@ -16,6 +16,8 @@ from meshproof.cli.watched_command import WatchedCommand
 from meshproof.gathering.firewall import resolve_probe_traffic
 from meshproof.gathering.leftovers import leftover_databases, leftover_objects
 from meshproof.gathering.on_demand import journal_probes
+from meshproof.judge.gate import EXIT_INTERRUPTED, EXIT_UNDECIDED, EXIT_VIOLATED
+from meshproof.judge.watch import watch_gate
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
 from meshproof.logs import ignore_errors, log
@@ -40,10 +42,9 @@ from meshproof.probes.runtime.probe_pods import POD_TTL, ProbeSet
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.reporting.compliance import Report, build_compliance
-from meshproof.reporting.gate import EXIT_INTERRUPTED, EXIT_UNDECIDED, EXIT_VIOLATED
 from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.terminal import format_summary
-from meshproof.reporting.watch import watch_gate, write_records
+from meshproof.reporting.watch import write_records
 from meshproof.reporting.writer import write_reports
 from meshproof.scenarios.preconditions import require_writable
 from meshproof.scenarios.survival.cache import HISTORIES

@@ -13,6 +13,7 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup, escape
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.judge.answers import SURVIVAL, Answer
 from meshproof.model.facts import (
     Enforcement,
     Federation,
@@ -28,21 +29,13 @@ from meshproof.model.plan import Plan
 from meshproof.model.unreachable import REQUIREMENT as NODES
 from meshproof.model.unreachable import lost_regions
 from meshproof.model.verdict import Outcome
-from meshproof.reporting.answers import SURVIVAL
 from meshproof.reporting.html.cells import Cell, Decisions, Observation
 from meshproof.reporting.html.matrices import WITHIN_CLUSTERS, build_matrices, format_milliseconds
 from meshproof.reporting.html.outages import FAILOVER, OutageRow, longest_rto_s, outage_rows
 from meshproof.reporting.html.policy import access_rows, database_ports
 from meshproof.reporting.html.topology import build_links, down_by_region, place_regions
 from meshproof.reporting.loader import FinishedRun
-from meshproof.reporting.model import (
-    Answer,
-    Compliance,
-    RequirementEntry,
-    SurvivalEntry,
-    format_labels,
-    worst_mark,
-)
+from meshproof.reporting.model import Compliance, RequirementEntry, SurvivalEntry, format_labels, worst_mark
 from meshproof.reporting.status import header_fields
 
 TEMPLATES = Path(__file__).parents[1] / "templates/html"

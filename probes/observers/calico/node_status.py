@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
 
-from meshproof.analysis.diagnosis.partition import cross_region_probes
 from meshproof.analysis.parsers.node_status import is_bird_ready, read_routes, read_sessions
+from meshproof.analysis.reachability.partition import cross_region_probes
 from meshproof.analysis.routing.expected import is_reflector
 from meshproof.kube import node_statuses
 from meshproof.kube.cluster import Cluster, KubeObject

@@ -13,12 +13,12 @@ from ipaddress import IPv4Address
 from itertools import product
 from typing import Any
 
-from meshproof.analysis.diagnosis.partition import NodePaths
 from meshproof.analysis.dns.coredns import RELOAD_S, reload_interval, zone_forwards
 from meshproof.analysis.dns.forwarding import all_corefiles, load_configuration, remote_forward, remote_zone
 from meshproof.analysis.dns.zones import headless_name, namespace_of, zone_namespace, zone_of
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.images import image_tag
+from meshproof.analysis.reachability.partition import NodePaths
 from meshproof.kube.availability import Part
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import database_container, is_member, is_non_member, service_selects

@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from meshproof.analysis.diagnosis.partition import NOT_ATTEMPTED
 from meshproof.analysis.policy.probe_policies import undeclared_port
+from meshproof.analysis.reachability.partition import NOT_ATTEMPTED
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError

@@ -8,9 +8,9 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from itertools import product
 
-from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.probe_policies import UNDECLARED_PORT
+from meshproof.analysis.reachability.partition import Partitions
 from meshproof.kube.cluster import KubeObject
 from meshproof.kube.labels import NOT_ADMITTED, OWNED
 from meshproof.model.facts import PeerKind, PolicyRemoval, ProbeOutcome

@@ -9,11 +9,11 @@ import pytest
 
 from meshproof.cli.commands.doctor import unprotected_database
 from meshproof.cli.coverage import predict_coverage
+from meshproof.judge.gate import Gate
 from meshproof.kube.database import runs_cockroachdb
 from meshproof.model.facts import Inventory, Policies
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import GateScope, Waiver
-from meshproof.reporting.gate import Gate
 from meshproof.storage.facts import read_facts, write_facts
 from meshproof.suites.policy import test_coverage as coverage
 from tests.cases.replays import replay_in_process

@@ -7,7 +7,7 @@ from http import HTTPStatus
 
 import pytest
 
-from meshproof.fixtures.checks import all_checks, call_check
+from meshproof.judge.checks import all_checks, call_check
 from meshproof.kube.errors import ApiError
 from meshproof.kube.references import list_config_maps
 from meshproof.model.facts import Inventory

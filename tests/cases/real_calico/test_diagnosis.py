@@ -4,14 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.diagnosis.root_cause import find_causes
+from meshproof.judge.diagnosis.root_cause import find_causes
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.formatting import describe_members
 from meshproof.model.subjects import NodeRef, PathRef, RegionRef
 from tests.cases.real_calico.captured_mesh import SYNTHETIC
-from tests.unit.analysis.diagnosis.test_root_cause import located, violation
 from tests.unit.analysis.judges import verdicts
 from tests.unit.analysis.world import network
+from tests.unit.judge.diagnosis.test_root_cause import located, violation
 
 
 @pytest.mark.parametrize(

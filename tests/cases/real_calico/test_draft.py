@@ -11,12 +11,12 @@ import pytest
 from meshproof.cli.commands.doctor import _check_traffic, _prediction, predict_answers
 from meshproof.cli.coverage import predict_coverage
 from meshproof.gathering import replay
+from meshproof.judge.answers import Answer
 from meshproof.model.facts import PeerKind
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.flows import DeclaredFlow
 from meshproof.model.plan import CLIENT, DATABASE
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
-from meshproof.reporting.model import Answer
 from meshproof.storage.facts import write_facts
 from meshproof.suites.policy.test_denied import check_undeclared_ports
 from tests.cases.tool_output.test_tool_output import Recording, recorded

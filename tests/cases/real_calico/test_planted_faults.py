@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
 from meshproof.analysis.drift.compare import Snapshot, compare
+from meshproof.judge.diagnosis.policy_disagreements import find_disagreements
 from meshproof.model.fleet import Fleet
 from meshproof.model.layer import Layer
 from meshproof.probes.observers.calico.configuration import read_filter
@@ -19,8 +19,8 @@ from meshproof.storage.facts import write_facts
 from meshproof.suites.policy import test_coverage, test_propagation, test_rules
 from tests.cases.harness import ROOT
 from tests.cases.tool_output.test_tool_output import Recording, recorded
-from tests.unit.analysis.diagnosis.causes import causes_of
 from tests.unit.analysis.judges import JUDGES
+from tests.unit.judge.diagnosis.causes import causes_of
 
 FAULTS = Path(__file__).with_name("faults")
 CHECKED = ("NET-ROUTE-008", "NET-ROUTE-011", "NET-POD-002", "NET-POD-006", "NET-POD-008", "NET-POD-009", "MESH-CP-001")

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
+from meshproof.judge.diagnosis.policy_disagreements import find_disagreements
 from meshproof.model.facts import Gap, PeerKind, PolicyEndpoint, PolicyObject, ProbeOutcome, WitnessProbe
 from meshproof.model.plan import DATABASE, Waiver
 from meshproof.model.verdict import Outcome

@@ -2,8 +2,8 @@
 
 import pytest
 
-from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.analysis.policy.conformance.flows import observed_flows
+from meshproof.analysis.reachability.partition import Partitions
 from meshproof.model.facts import PeerKind, ProbeOutcome
 from meshproof.probes import preflight
 from meshproof.probes.observers.observer import observe

@@ -5,9 +5,9 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from meshproof.analysis.diagnosis.overlap import End, Extent
-from meshproof.analysis.diagnosis.traced_losses import traced_losses
 from meshproof.analysis.trace import analyse_trace
+from meshproof.judge.diagnosis.overlap import End, Extent
+from meshproof.judge.diagnosis.traced_losses import traced_losses
 from meshproof.model.facts import IcmpMessage, ProbeOutcome
 from meshproof.model.facts.trace import FULL_TTL, OtherPaths, ProbeRole, Trace, TraceAttempt, TtlProbe, TtlProbes
 from meshproof.model.subjects import Place, Traffic

@@ -7,8 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from meshproof.fixtures.database_state import present_state, read_database_again
 from meshproof.gathering.last_reading import TIMEOUT, LastReader, latest_reading, store_last_reading
+from meshproof.gathering.read_again import read_database_again
+from meshproof.judge.database import database_outlook
 from meshproof.model.availability import State
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.changes import ClusterChange, Dependency
@@ -18,7 +19,7 @@ from meshproof.model.facts import Crash, Crashes, Gap, Inventory, Node, PodCrash
 from meshproof.model.facts.inventory import ExcludedNode, Problem
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import Outcome
-from meshproof.reporting.database_state import TOLERATED
+from meshproof.reporting.database_state import TOLERATED, PresentState
 from meshproof.storage.facts import facts_file, write_facts
 from meshproof.storage.run_folder import Run
 from meshproof.storage.safety import stop_disruptions
@@ -192,7 +193,7 @@ def test_a_first_reading_that_stands_is_not_replaced(run, scenario):
 @pytest.fixture
 def read_again(run, scenario, monkeypatch):
     """Return the latest reading after the end of a failed run."""
-    module = "meshproof.fixtures.database_state"
+    module = "meshproof.gathering.read_again"
     monkeypatch.setattr(f"{module}.list_pods", lambda _: scenario.list_pods())
     monkeypatch.setattr(f"{module}.database_readiness.read_status", lambda *_, **__: scenario.read_status())
 
@@ -223,7 +224,7 @@ def test_a_failed_run_reads_again_or_says_why_not(run, scenario, read_again, opt
 
 
 def test_the_last_reading_may_take_longer_than_a_query(run, scenario, read_again, monkeypatch):
-    monkeypatch.setattr("meshproof.fixtures.database_state.store_last_reading", store_reading := Mock())
+    monkeypatch.setattr("meshproof.gathering.read_again.store_last_reading", store_reading := Mock())
     store(run, database=scenario.read_status())
     read_again()
     assert store_reading.call_args.kwargs["within"] == TIMEOUT + scenario.plan.database.query_timeout
@@ -274,10 +275,10 @@ def next_loss(run, scenario, monkeypatch):
     """Return the words about one more loss, given the rows that are not met and the guard's own evaluation."""
 
     def next_loss(*rows, by_guard=""):
-        monkeypatch.setattr("meshproof.fixtures.database_state.first_refusal", lambda *_: by_guard)
+        monkeypatch.setattr("meshproof.judge.database.first_refusal", lambda *_: by_guard)
         store_last_reading(run, scenario.read, within=TIMEOUT, cancel=pytest.fail)
         fleet = Fleet(scenario.plan, "attach", (), frozenset())
-        return present_state(run, fleet, load_catalogue(), results(*rows)).next_loss
+        return PresentState.of(database_outlook(run, fleet, load_catalogue(), results(*rows))).next_loss
 
     return next_loss
 

@@ -8,9 +8,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from meshproof.fixtures import evaluation
 from meshproof.gathering import scheduler
 from meshproof.gathering.cache import FactCache, Prefetch, needed_families
+from meshproof.judge import evaluation
 from meshproof.model.bugs import Bug
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.errors import RequirementInconclusive

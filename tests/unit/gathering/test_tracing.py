@@ -19,8 +19,8 @@ from meshproof.model.facts.trace import TRACES, OtherPaths, Trace, Traces
 from meshproof.model.fleet import Fleet
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
-from meshproof.reporting.loader import load_run, read_optional
-from meshproof.storage.facts import facts_file, read_facts, write_facts
+from meshproof.reporting.loader import load_run
+from meshproof.storage.facts import facts_file, read_facts, read_optional, write_facts
 from meshproof.storage.manifest import MANIFEST
 from tests.paths import ROOT
 from tests.unit.analysis.test_trace import FLOW, attempt

@@ -5,19 +5,20 @@ from datetime import UTC, datetime
 from ipaddress import IPv4Address
 from pathlib import Path
 
+from meshproof.judge.aggregation import aggregate_results
+from meshproof.judge.gate import Gate
+from meshproof.judge.results import CheckResult
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import AgentHealth, Probe, ProbeEndpoint, ProbeOutcome, ProbeProtocol, ReachabilityMatrix
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import GateScope
 from meshproof.model.subjects import RegionRef, locate
 from meshproof.model.verdict import Finding, Outcome, Verdict
-from meshproof.reporting.aggregation import CheckResult, aggregate_results
 from meshproof.reporting.compliance import Report, build_compliance
-from meshproof.reporting.gate import Gate
-from meshproof.reporting.loader import FinishedRun, read_optional
+from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.outages import REPORTS, write_report
 from meshproof.storage.evidence import describe_file
-from meshproof.storage.facts import facts_file, read_facts, write_facts
+from meshproof.storage.facts import facts_file, read_facts, read_optional, write_facts
 from meshproof.storage.run_folder import Run
 from meshproof.storage.selection import SelectedCheck
 from tests.checks import decided

@@ -12,6 +12,9 @@ import pytest
 from meshproof.analysis.service.measure import NO_CANARY
 from meshproof.cli.commands.doctor import predict_answers
 from meshproof.cli.coverage import predict_coverage
+from meshproof.judge.answers import Answer
+from meshproof.judge.gate import Gate
+from meshproof.judge.results import CheckResult, RequirementResult, RunResults
 from meshproof.model.catalogue import Level, load_catalogue
 from meshproof.model.facts import Enforcement, Inventory, Mtu, PortScan, ReachabilityMatrix
 from meshproof.model.facts.inventory import ExcludedNode, Node
@@ -19,14 +22,11 @@ from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import AllowedFlow, Canary, GateScope
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome
-from meshproof.reporting.aggregation import CheckResult, RequirementResult, RunResults
 from meshproof.reporting.allure.results import render_results
 from meshproof.reporting.answers import Measured, answer_questions
-from meshproof.reporting.gate import Gate
 from meshproof.reporting.html.page import render_html
 from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.markdown import render_markdown, render_summary
-from meshproof.reporting.model import Answer
 from meshproof.storage.facts import read_facts
 from tests.paths import ROOT
 from tests.unit.reporting.html_samples import PLAN, RECORDINGS, finished_run

@@ -6,14 +6,14 @@ from itertools import permutations
 import pytest
 
 from meshproof.analysis.service.state import DatabaseState
+from meshproof.judge.answers import Answer
+from meshproof.judge.results import CheckResult, RequirementResult
 from meshproof.model.facts import Database, Gap, NodeRole
 from meshproof.model.layer import Layer
 from meshproof.model.subjects import LinkRef, NodeRef, PathRef, RegionRef
 from meshproof.model.verdict import Finding, Outcome, conclude
-from meshproof.reporting.aggregation import CheckResult, RequirementResult
 from meshproof.reporting.answers import _lower_first, answer_questions
 from meshproof.reporting.database_state import PresentState
-from meshproof.reporting.model import Answer
 from meshproof.reporting.places import describe_partition
 from meshproof.storage.facts import facts_file, read_facts
 from tests.unit.reporting.html_samples import PLAN, RECORDINGS

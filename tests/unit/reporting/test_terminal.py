@@ -2,13 +2,14 @@
 
 import pytest
 
+from meshproof.judge.answers import Answer
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.setup import SetupStep
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.html.page import render_html
 from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.markdown import render_markdown, render_summary
-from meshproof.reporting.model import Answer, AnswerEntry
+from meshproof.reporting.model import AnswerEntry
 from meshproof.reporting.terminal import format_answers, format_summary
 from tests.screen import ROWS, count_rows
 from tests.unit.reporting.html_samples import finished_run

@@ -5,11 +5,12 @@ from dataclasses import replace
 
 import pytest
 
+from meshproof.judge.answers import Answer
 from meshproof.lab.faults.reference import LabHealth
 from meshproof.lab.faults.survey import Failure
 from meshproof.lab.tools.draw import draw
 from meshproof.lab.tools.properties import ScriptTrial, Trial, broken_properties
-from meshproof.reporting.model import Answer, Compliance
+from meshproof.reporting.model import Compliance
 from tests.cases.incidents.test_incidents import RECORDINGS
 from tests.cases.replays import replay_in_process
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.analysis.diagnosis.root_cause import RootCause, Violation, find_root_causes
+from meshproof.judge.diagnosis.root_cause import RootCause, Violation, find_root_causes
 from meshproof.lab.faults import CATALOGUES
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.layer import Layer

@@ -7,8 +7,8 @@ from functools import partial
 
 import pytest
 
-from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
 from meshproof.analysis.reachability.matrix import check_source_preserved
+from meshproof.judge.diagnosis.policy_disagreements import find_disagreements
 from meshproof.model.facts import Inventory, PeerKind, ProbeProtocol, ReachabilityMatrix
 from meshproof.model.facts.policy import ScanWidth
 from meshproof.model.verdict import Outcome

@@ -8,15 +8,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from meshproof.judge.answers import Answer
+from meshproof.judge.gate import Gate
+from meshproof.judge.results import CheckResult, RequirementResult, RunResults
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import SurvivalGoal
 from meshproof.model.fleet import OutageMode
 from meshproof.model.plan import Canary, GateScope, OutageSettings
 from meshproof.model.verdict import Outcome
-from meshproof.reporting.aggregation import CheckResult, RequirementResult, RunResults
 from meshproof.reporting.answers import answer_questions
-from meshproof.reporting.gate import Gate
-from meshproof.reporting.model import Answer, OutageEntry
+from meshproof.reporting.model import OutageEntry
 from meshproof.reporting.outages import _outage_data
 from meshproof.scenarios.preconditions import QuorumLossError
 from meshproof.scenarios.survival.experiments import Experiment

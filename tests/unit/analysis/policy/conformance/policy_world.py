@@ -5,7 +5,7 @@ from dataclasses import replace
 from functools import cache
 from ipaddress import IPv4Network
 
-from meshproof.fixtures.evaluation import empty_facts
+from meshproof.judge.evaluation import empty_facts
 from meshproof.lab.topology import DCS_ROLE
 from meshproof.model.facts import (
     Admission,

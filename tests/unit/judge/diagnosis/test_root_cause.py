@@ -4,8 +4,8 @@ from graphlib import TopologicalSorter
 
 import pytest
 
-from meshproof.analysis.diagnosis.overlap import Topology
-from meshproof.analysis.diagnosis.root_cause import (
+from meshproof.judge.diagnosis.overlap import Topology
+from meshproof.judge.diagnosis.root_cause import (
     LocatedFinding,
     RootCause,
     Violation,

@@ -9,14 +9,14 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import combinations
 
-from meshproof.analysis.diagnosis.partition import cross_region_probes
-from meshproof.analysis.diagnosis.root_cause import LocatedFinding
-from meshproof.analysis.diagnosis.traced_losses import TracedLoss
 from meshproof.analysis.firewall_rules import ALL_TRAFFIC, BGP, check_rules, tunnel_traffic
+from meshproof.analysis.reachability.partition import cross_region_probes
 from meshproof.analysis.routing.bgp import is_unanswered
 from meshproof.analysis.routing.mesh_fixes import ready_kvstores
 from meshproof.analysis.trace import Hop
 from meshproof.analysis.underlay.nodes import UNFILTERED
+from meshproof.judge.diagnosis.root_cause import LocatedFinding
+from meshproof.judge.diagnosis.traced_losses import TracedLoss
 from meshproof.model.advice import Fix, NextCheck
 from meshproof.model.facts import (
     BgpPeering,

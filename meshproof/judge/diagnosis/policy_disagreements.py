@@ -1,6 +1,5 @@
 """Detect connections whose observed result differs from what the network policy objects predict."""
 
-from meshproof.analysis.diagnosis.contradictions import Contradiction
 from meshproof.analysis.policy.conformance.flows import flow_subject, format_flows, group_by_peers, observed_flows
 from meshproof.analysis.policy.conformance.observed import (
     PROPAGATION_MODES,
@@ -10,6 +9,7 @@ from meshproof.analysis.policy.conformance.observed import (
     describe_participant,
 )
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor, shared_predictor
+from meshproof.judge.diagnosis.contradictions import Contradiction
 from meshproof.model.facts import Enforcement, PeerKind, Policies
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.diagnosis.missing_steps import RegionTraffic
 from meshproof.analysis.firewall_rules import check_rules
+from meshproof.judge.diagnosis.missing_steps import RegionTraffic
 from meshproof.model.facts import Routing, Underlay
 from meshproof.model.plan import Cni, Encapsulation
 from meshproof.model.setup import SetupStep

@@ -9,9 +9,9 @@ from meshproof.model.facts import PortRole
 from meshproof.model.layer import Layer
 from meshproof.model.subjects import NodeRef, PathRef, RegionRef
 from meshproof.model.verdict import Finding, conclude
-from tests.unit.analysis.diagnosis.causes import causes_of
 from tests.unit.analysis.judges import verdicts
 from tests.unit.analysis.world import address, fail_probes, healthy_world, remove_item, where
+from tests.unit.judge.diagnosis.causes import causes_of
 
 HEALTHY = healthy_world(nodes=2)
 EAST, OHIO, WEST = (region.name for region in HEALTHY.plan.regions)

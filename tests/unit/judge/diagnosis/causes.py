@@ -1,7 +1,7 @@
 """Run the root cause analysis on verdicts, as a report does."""
 
-from meshproof.analysis.diagnosis.overlap import Topology
-from meshproof.analysis.diagnosis.root_cause import (
+from meshproof.judge.diagnosis.overlap import Topology
+from meshproof.judge.diagnosis.root_cause import (
     LocatedFinding,
     divide_findings,
     find_root_causes,

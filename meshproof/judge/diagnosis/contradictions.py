@@ -9,9 +9,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from meshproof.analysis.cni_state import describe_health_age
-from meshproof.analysis.diagnosis.partition import cross_region_probes
-from meshproof.analysis.diagnosis.traced_losses import TracedLoss
+from meshproof.analysis.reachability.partition import cross_region_probes
 from meshproof.analysis.routing.expected import prefix_table, remote_blocks, remote_filter
+from meshproof.judge.diagnosis.traced_losses import TracedLoss
 from meshproof.model.cidr import PrefixTable, covers
 from meshproof.model.facts import (
     Addressing,

@@ -31,8 +31,8 @@ from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import combinations, product
 
-from meshproof.analysis.diagnosis.overlap import Extent, Pods, Topology, merge_extents
-from meshproof.analysis.diagnosis.traced_losses import TracedLoss
+from meshproof.judge.diagnosis.overlap import Extent, Pods, Topology, merge_extents
+from meshproof.judge.diagnosis.traced_losses import TracedLoss
 from meshproof.model.availability import State
 from meshproof.model.catalogue import Component, Level, Requirement
 from meshproof.model.fleet import Capability

@@ -6,10 +6,12 @@ from itertools import combinations, product
 
 import pytest
 
-from meshproof.analysis.diagnosis.overlap import End, Extent, Topology, merge_extents
-from meshproof.analysis.diagnosis.root_cause import LocatedFinding, Violation, find_root_causes
-from meshproof.analysis.diagnosis.traced_losses import TracedLoss, traced_losses
 from meshproof.analysis.trace import Hop, Loss, LossKind
+from meshproof.judge.aggregation import aggregate_results
+from meshproof.judge.diagnosis.overlap import End, Extent, Topology, merge_extents
+from meshproof.judge.diagnosis.root_cause import LocatedFinding, Violation, find_root_causes
+from meshproof.judge.diagnosis.traced_losses import TracedLoss, traced_losses
+from meshproof.judge.results import CheckResult
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import Inventory, ProbeOutcome
@@ -28,7 +30,6 @@ from meshproof.model.subjects import (
     locate,
 )
 from meshproof.model.verdict import Finding, Outcome
-from meshproof.reporting.aggregation import CheckResult, aggregate_results
 from meshproof.storage.selection import SelectedCheck
 from tests.unit.analysis.test_trace import FLOW, attempt
 

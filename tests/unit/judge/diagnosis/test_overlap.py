@@ -4,8 +4,8 @@ from dataclasses import fields
 
 import pytest
 
-from meshproof.analysis.diagnosis.contradictions import MeshFacts, find_contradictions
-from meshproof.analysis.diagnosis.overlap import End, Extent
+from meshproof.judge.diagnosis.contradictions import MeshFacts, find_contradictions
+from meshproof.judge.diagnosis.overlap import End, Extent
 from tests.cases.edges.edits import edited
 from tests.cases.edges.test_edges import healthy
 

@@ -6,14 +6,14 @@ from types import SimpleNamespace
 import pytest
 
 from meshproof.analysis.availability import down_finding
-from meshproof.analysis.diagnosis.overlap import Topology
+from meshproof.judge.diagnosis.overlap import Topology
 from meshproof.model.availability import Down, Problem, State
 from meshproof.model.layer import Layer
 from meshproof.model.subjects import NodeRef, PathRef, PodRef, RegionRef
 from meshproof.model.verdict import Decision, Finding, Status, conclude
 from meshproof.suites.control_plane.test_health import _down_component
-from tests.unit.analysis.diagnosis.causes import causes_of
 from tests.unit.analysis.formation.test_refused_port import CLOSED, CONTROL, judge
+from tests.unit.judge.diagnosis.causes import causes_of
 
 A, B, C = map(RegionRef, "abc")
 NODE = NodeRef("a", "a1")

@@ -4,7 +4,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from meshproof.analysis.diagnosis.changed_regions import AddedRegions, MeshExtent
+from meshproof.judge.diagnosis.changed_regions import AddedRegions, MeshExtent
 from meshproof.model.facts import Addressing, BgpPeering, MeshConfiguration, MeshIdentity
 from tests.topologies import aws_calico
 

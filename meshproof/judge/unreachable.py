@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
+from meshproof.judge.results import CheckResult
 from meshproof.model.facts import Gap
 from meshproof.model.unreachable import REQUIREMENT, UnreachableCluster, unreachable_verdict
 from meshproof.model.verdict import GapReason, Outcome, conclude
-from meshproof.reporting.aggregation import CheckResult
 from meshproof.storage.selection import SelectedCheck
 
 _NODE_ID = "setup::clusters_respond"

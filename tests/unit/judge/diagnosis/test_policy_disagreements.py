@@ -5,7 +5,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
+from meshproof.judge.diagnosis.policy_disagreements import find_disagreements
 from meshproof.model.facts import FlowTrial, Participant, PeerKind, ProbeOutcome
 from tests.unit.analysis.policy.conformance.policy_world import (
     CONSOLE,

@@ -3,8 +3,9 @@
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 
-from meshproof.analysis.diagnosis.changed_regions import AddedRegions, MeshExtent, RemovedRegion
-from meshproof.analysis.diagnosis.root_cause import LocatedFinding
+from meshproof.judge.diagnosis.changed_regions import AddedRegions, MeshExtent, RemovedRegion
+from meshproof.judge.diagnosis.root_cause import LocatedFinding
+from meshproof.judge.results import CheckResult
 from meshproof.model.advice import NextCheck
 from meshproof.model.cidr import covers
 from meshproof.model.facts import Addressing, Database, Dns, Federation, MeshConfiguration
@@ -13,8 +14,7 @@ from meshproof.model.plan import Plan
 from meshproof.model.subjects import RegionRef, locate
 from meshproof.model.unreachable import REQUIREMENT, UnreachableCluster, depends_on
 from meshproof.model.verdict import Decision, Finding, Status
-from meshproof.reporting.aggregation import CheckResult
-from meshproof.reporting.loader import FactReader
+from meshproof.storage.facts import FactReader
 
 _PREFERRED = {REQUIREMENT: -2, "DB-FORM-001": -1}
 """The requirements about the regions and the members come before the others."""

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from meshproof.analysis.diagnosis.partition import Partitions, find_dead_paths, find_partitions
+from meshproof.analysis.reachability.partition import Partitions, find_dead_paths, find_partitions
 from meshproof.model.facts import ProbeOutcome, ProbeProtocol
 from tests.unit.analysis.world import World, healthy_world
 

@@ -3,9 +3,9 @@
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from meshproof.analysis.diagnosis.overlap import End, Extent
 from meshproof.analysis.trace import Hop, Loss, LossKind, analyse_trace, places_of
 from meshproof.analysis.ttl import usable_probes
+from meshproof.judge.diagnosis.overlap import End, Extent
 from meshproof.model.catalogue import Requirement
 from meshproof.model.facts import ProbeOutcome
 from meshproof.model.facts.trace import ProbeRole, Trace, TracedFlow

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.analysis.diagnosis.contradictions import Contradiction, MeshFacts, find_contradictions
+from meshproof.judge.diagnosis.contradictions import Contradiction, MeshFacts, find_contradictions
 from meshproof.model.facts import ProbeOutcome, ProbeProtocol
 from tests.unit.analysis.cilium_world import perfect_cilium
 from tests.unit.analysis.world import World, healthy_world, remove_item

@@ -4,11 +4,13 @@ from datetime import date
 
 import pytest
 
+from meshproof.judge.aggregation import aggregate_results
+from meshproof.judge.gate import Gate
+from meshproof.judge.results import CheckResult, RequirementResult, RunResults
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.plan import GateScope
 from meshproof.model.verdict import Outcome
-from meshproof.reporting.aggregation import CheckResult, RequirementResult, RunResults, aggregate_results
-from meshproof.reporting.gate import Gate
+from meshproof.reporting.gate import describe_coverage
 from meshproof.storage.selection import SelectedCheck
 
 TWO_REGIONS = "DB-SURV-006"
@@ -21,7 +23,7 @@ def headline(requirement, outcome, reason, **fields):
         RequirementResult(load_catalogue().get(requirement), outcome, reason, (check,), opt_in=True),
     )
     gate = Gate(RunResults(rows), "must", GateScope(exclude=("DB-SURV",)), (), date.min)
-    return f"{gate.result(gate.exit_code)}: {gate.coverage}"
+    return f"{gate.result(gate.exit_code)}: {describe_coverage(gate)}"
 
 
 def test_passes_without_the_optional_outages_and_says_so():
@@ -60,4 +62,4 @@ def test_a_failed_run_counts_what_fails_the_gate_and_does_not_suggest_that_the_r
     outcomes = {"NET-ADDR-001": Outcome.MET, "NET-ADDR-002": outcome, TWO_REGIONS: Outcome.NOT_TESTED}
     rows = tuple(RequirementResult(load_catalogue().get(name), verdict, "") for name, verdict in outcomes.items())
     gate = Gate(RunResults(rows), "must", GateScope(exclude=("DB-SURV",)), (), date.min)
-    assert gate.coverage == f"1 of 3 requirements {words}"
+    assert describe_coverage(gate) == f"1 of 3 requirements {words}"
