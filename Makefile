@@ -109,23 +109,23 @@ image: ## Build the container image meshproof:latest; needs Docker, and has neve
 
 prove: ## Inject every fault in the catalogue and verify that it is detected (reports/proof.md)
 	@.ci/setup.sh --all
-	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.prove $(ARGS)
+	@$(AS_ROOT) $(PYTHON_BIN) -m tests.trials.prove $(ARGS)
 
 draw: ## Draw failures from what runs in a lab, and judge each run by properties (reports/draw/)
 	@.ci/setup.sh --all
-	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.draw $(ARGS)
+	@$(AS_ROOT) $(PYTHON_BIN) -m tests.trials.draw $(ARGS)
 
 proof-table: ## Add the trials of `make prove` to the manual's results: ARGS=reports/proof.json
 	@.ci/setup.sh --dev
-	@$(PYTHON_BIN) -m meshproof.lab.tools.proof_table $(ARGS)
+	@$(PYTHON_BIN) -m tests.trials.proof_table $(ARGS)
 
 sweep: ## Fail each API and exec request in turn and verify that no verdict flips (reports/sweep.json)
 	@.ci/setup.sh --all
-	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.sweep $(ARGS)
+	@$(AS_ROOT) $(PYTHON_BIN) -m tests.trials.sweep $(ARGS)
 
 bench: ## Measure speed and memory (reports/bench.json)
 	@.ci/setup.sh --bench
-	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.bench $(ARGS)
+	@$(AS_ROOT) $(PYTHON_BIN) -m tests.trials.bench $(ARGS)
 
 lab-up: ## Start the lab NAME and leave it running
 	@.ci/setup.sh

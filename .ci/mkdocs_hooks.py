@@ -12,9 +12,9 @@ from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 
 from meshproof.cli.main import cli
-from meshproof.lab.tools.proof_table import published_trials, render_page
 from meshproof.model.catalogue import Catalogue, Requirement, load_catalogue
 from meshproof.reporting.manual import requirement_page
+from tests.trials.proof_table import published_trials, render_page
 
 log = get_plugin_logger(__name__)
 

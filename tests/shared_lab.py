@@ -77,9 +77,8 @@ class LabSpec:
 
     def health_error(self, lab):
         """Wait until the lab is healthy. Return "", or the condition that does not hold after `RECOVERY_TIMEOUT`."""
-        from meshproof.lab.faults.admin import RunningLabAdmin, wait_for
-        from meshproof.lab.faults.model import FaultError
-        from meshproof.lab.faults.steps.database_client import database_health_error
+        from meshproof.lab.admin import FaultError, RunningLabAdmin, wait_for
+        from tests.trials.faults.steps.database_client import database_health_error
 
         if self.until != "workloads":
             return "a lab without workloads has no readiness check"

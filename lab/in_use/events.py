@@ -17,11 +17,8 @@ from typing import Protocol
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.labels import RUN
+from meshproof.lab.admin import CNI_AGENTS, FaultError, LabAdmin, RunningLabAdmin, in_node, node_location
 from meshproof.lab.cluster.manifests import kube_object
-from meshproof.lab.faults.admin import RunningLabAdmin
-from meshproof.lab.faults.model import FaultError, LabAdmin
-from meshproof.lab.faults.steps.node import in_node, node_location
-from meshproof.lab.faults.steps.objects import CNI_AGENTS
 from meshproof.lab.in_use.tenants import SHOP, WEB, has_tenants, idle_pod_spec, require_simulated_cni
 from meshproof.lab.kube.objects import is_ready
 from meshproof.lab.topology import LabRegion, LabTopology

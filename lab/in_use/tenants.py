@@ -6,13 +6,11 @@ from typing import Any
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.concurrency import map_concurrently
+from meshproof.lab.admin import FaultError, RunningLabAdmin, in_node, node_location, wait_for
 from meshproof.lab.calico.policy import seed as calico
 from meshproof.lab.cilium.policy import seed as cilium
 from meshproof.lab.cluster.manifests import PAUSE_IMAGE, WorkloadSpec, deployment, kube_object, namespace, service
 from meshproof.lab.cluster.verifier import probe_policies
-from meshproof.lab.faults.admin import RunningLabAdmin, wait_for
-from meshproof.lab.faults.model import FaultError
-from meshproof.lab.faults.steps.node import in_node, node_location
 from meshproof.lab.kube.objects import KubeObject
 from meshproof.lab.kubeadm.readiness import SCALED_TO_ZERO
 from meshproof.lab.topology import LabRegion, LabTopology

@@ -113,7 +113,7 @@ class ArmDouble(CloudDouble):
         if method == "POST":
             return self._act(*path.rsplit("/", 1))
         if type_of(path) == DEPLOYMENT:
-            # az leaves this key unquoted; see findings/az-deployment-body-is-not-json.sh.
+            # az leaves this key unquoted; see tests/upstream/az-deployment-body-is-not-json.sh.
             body = json.loads(re.sub(rb", ?template:", b', "template":', request.data, count=1))
             return self._deploy(path, body["properties"]["template"])
         body = self.put(path, request.json)

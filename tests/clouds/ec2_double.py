@@ -131,7 +131,7 @@ class Ec2Double(CloudDouble):
         return response
 
     def after(self, region, action, form):
-        if action == "RunInstances":  # findings/moto-interface-groups-not-on-instance.sh
+        if action == "RunInstances":  # tests/upstream/moto-interface-groups-not-on-instance.sh
             instance = self.instances(region)[-1]
             instance.security_groups = list(instance.nics[0].group_set)
             instance.nics[0].add_tags(tags(self.regions[region], instance.id))

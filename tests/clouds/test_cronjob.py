@@ -15,8 +15,8 @@ from hatchling.builders.wheel import WheelBuilder
 
 from meshproof.cli.main import main
 from meshproof.lab.access import LabAccess, environment
+from meshproof.lab.admin import wait_for
 from meshproof.lab.cluster.manifests import STORAGE_CLASS
-from meshproof.lab.faults.admin import wait_for
 from meshproof.lab.kubeadm import images, rootfs
 from meshproof.lab.topology import kubeadm
 from meshproof.reporting.loader import load_run

@@ -9,7 +9,7 @@ import pytest
 
 from meshproof.lab import state
 from meshproof.lab.access import LabAccess, environment
-from meshproof.lab.faults.admin import wait_for
+from meshproof.lab.admin import wait_for
 from meshproof.lab.kubeadm import images, power
 from meshproof.lab.outages import run_script
 from meshproof.lab.runtime.paths import LabFolder

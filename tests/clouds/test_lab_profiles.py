@@ -11,14 +11,13 @@ from pathlib import Path
 import pytest
 
 from meshproof.analysis.parsers.bird import parse_protocols, parse_routes
-from meshproof.lab.faults.admin import RunningLabAdmin
-from meshproof.lab.faults.steps.calico import birdcl
-from meshproof.lab.faults.steps.node import node_location
-from meshproof.lab.tools.default_access import copy_certificates
+from meshproof.lab.admin import RunningLabAdmin, node_location
 from meshproof.lab.topology import TOPOLOGIES, aws_calico
 from meshproof.provision.lab_options import AWS_CALICO
 from tests.cases.real_calico.captured_mesh import capture
 from tests.shared_lab import LabSpec
+from tests.trials.default_access import copy_certificates
+from tests.trials.faults.steps.calico import birdcl
 
 pytestmark = pytest.mark.timeout(900)
 on_calico = pytest.mark.parametrize("lab", [AWS_CALICO], indirect=True)

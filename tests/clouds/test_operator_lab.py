@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.lab.faults.admin import RunningLabAdmin, wait_for
-from meshproof.lab.faults.model import Patch, RunCommand
+from meshproof.lab.admin import RunningLabAdmin, wait_for
 from meshproof.lab.kubeadm.operator import CLIENT_TLS, NODE_TLS
 from meshproof.lab.topology import OPERATOR, OPERATOR_NAMESPACE
 from meshproof.provision.lab_options import KUBEADM_OPERATOR
 from tests.shared_lab import LabSpec
+from tests.trials.faults.model import Patch, RunCommand
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -15,10 +15,7 @@ from kubernetes import client
 from meshproof.cli.main import main
 from meshproof.kube.cluster import Cluster
 from meshproof.lab.access import LabAccess, environment
-from meshproof.lab.faults import CATALOGUES
-from meshproof.lab.faults.admin import RunningLabAdmin
-from meshproof.lab.faults.model import PlantedFault
-from meshproof.lab.tools.prove import TrialLab
+from meshproof.lab.admin import RunningLabAdmin
 from meshproof.model.fleet import ClusterHandle
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.outages.journal import journal_of
@@ -29,6 +26,9 @@ from tests.lab.access import NAMESPACE
 from tests.lab.outages import leftovers
 from tests.lab.polling import eventually
 from tests.paths import ROOT
+from tests.trials.faults import CATALOGUES
+from tests.trials.faults.model import PlantedFault
+from tests.trials.prove import TrialLab
 
 
 @pytest.fixture(scope="session")

@@ -14,7 +14,7 @@ import pytest
 from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixed
 
 from meshproof.lab import state
-from meshproof.lab.faults.admin import RunningLabAdmin
+from meshproof.lab.admin import RunningLabAdmin
 from meshproof.lab.kubeadm.settings import InstallStage
 from meshproof.lab.launcher import await_stage, launch
 from meshproof.lab.runtime.paths import LabFolder

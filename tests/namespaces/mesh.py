@@ -8,16 +8,14 @@ from datetime import timedelta
 
 from meshproof.kube.exec import ExecResult
 from meshproof.kube.retries import RequestPolicy
+from meshproof.lab.admin import CommandOutput, node_location, wait_for
 from meshproof.lab.calico.resources import IPIP_ADDRESS_ANNOTATION
-from meshproof.lab.faults.admin import wait_for
-from meshproof.lab.faults.model import CommandOutput
-from meshproof.lab.faults.steps.cloud import router_location
-from meshproof.lab.faults.steps.node import node_location
 from meshproof.lab.topology import aws_calico
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import _start_listeners
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from tests.trials.faults.steps.cloud import router_location
 
 LAB = aws_calico("mesh")
 BUILD = """

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from meshproof.lab.faults.admin import wait_for
+from meshproof.lab.admin import wait_for
 from meshproof.lab.runtime import cgroups
 from tests.programs import require_program
 

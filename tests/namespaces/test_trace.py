@@ -9,9 +9,7 @@ from io import BytesIO
 import pytest
 
 from meshproof.analysis.trace import Hop, Loss, LossKind, analyse_trace
-from meshproof.lab.faults.admin import wait_for
-from meshproof.lab.faults.model import NftFilter
-from meshproof.lab.faults.steps.node import chain, ip_add
+from meshproof.lab.admin import wait_for
 from meshproof.model.facts import ProbeProtocol
 from meshproof.model.facts.trace import TracedFlow
 from meshproof.model.layer import Layer
@@ -24,6 +22,8 @@ from meshproof.probes.runtime.agent_client import column, run_operation, start_p
 from meshproof.reporting.traces.text import format_trace
 from tests.namespaces.mesh import LAB
 from tests.namespaces.test_tunnels import SECOND, A, B, geneve, prepare_ends, wireguard  # noqa: F401 - fixtures
+from tests.trials.faults.model import NftFilter
+from tests.trials.faults.steps.node import chain, ip_add
 
 pytestmark = pytest.mark.needs_root
 

@@ -7,8 +7,6 @@ from itertools import cycle
 import pytest
 
 from meshproof.analysis.trace import Hop, Loss, LossKind, analyse_trace
-from meshproof.lab.faults.model import NftFilter
-from meshproof.lab.faults.steps.node import chain, ip_add
 from meshproof.lab.network.fabric import peering_ends
 from meshproof.model.facts import ProbeProtocol
 from meshproof.model.facts.trace import TracedFlow
@@ -21,6 +19,8 @@ from tests.namespaces.mesh import LAB
 from tests.namespaces.test_trace import rule
 from tests.namespaces.test_tunnels import FIRST, SECOND, A, B, prepare_ends
 from tests.topologies import vary
+from tests.trials.faults.model import NftFilter
+from tests.trials.faults.steps.node import chain, ip_add
 
 pytestmark = pytest.mark.needs_root
 

@@ -8,10 +8,6 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.lab.faults.mtu import calico, path_mtu
-from meshproof.lab.faults.reachability import gray, pod_traffic
-from meshproof.lab.faults.steps.cloud import add_rule
-from meshproof.lab.faults.steps.node import add_link
 from meshproof.model.facts import OversizeFailure, SecurityRule
 from meshproof.model.plan import Encapsulation, Encryption
 from meshproof.model.verdict import Outcome
@@ -24,6 +20,10 @@ from meshproof.suites.mtu.test_encapsulation import check_encapsulated
 from meshproof.suites.mtu.test_path_mtu import test_path_mtu_equals_pod_mtu, test_pod_mtu_allows_for_overhead
 from tests.namespaces.mesh import LAB
 from tests.topologies import vary
+from tests.trials.faults.mtu import calico, path_mtu
+from tests.trials.faults.reachability import gray, pod_traffic
+from tests.trials.faults.steps.cloud import add_rule
+from tests.trials.faults.steps.node import add_link
 from tests.unit.analysis.world import healthy_world
 
 pytestmark = pytest.mark.needs_root

@@ -90,7 +90,7 @@ def test_messages_name_pages_of_the_manual_and_no_files_that_the_wheel_lacks():
     titles = {page.read_text().partition("\n")[0].removeprefix("# ") for page in ROOT.glob("docs/**/*.md")}
     wrong = []
     for package in ("meshproof", "fixtures", "probes", "provision", "suites", "lab"):
-        for path in set((ROOT / package).rglob("*.py")) - set(ROOT.glob("lab/tools/**/*.py")):
+        for path in (ROOT / package).rglob("*.py"):
             if not re.search(r"docs/|examples/|in the manual", source := path.read_text()):
                 continue
             nodes = list(ast.walk(ast.parse(source)))

@@ -85,9 +85,9 @@ def virtualenv(tmp_path):
     return VirtualEnvironment(tmp_path / "venv")
 
 
-def test_wheel_has_every_module_but_the_tools(wheel_files):
+def test_wheel_has_every_module_and_no_other(wheel_files):
     sources = (str(path.relative_to(ROOT)) for folder in FOLDERS for path in (ROOT / folder).rglob("*.py"))
-    modules = {f"meshproof/{name.removeprefix('meshproof/')}" for name in sources if not name.startswith("lab/tools/")}
+    modules = {f"meshproof/{name.removeprefix('meshproof/')}" for name in sources}
     assert {name for name in wheel_files if name.endswith(".py")} == modules
     assert {"meshproof/py.typed", "meshproof/pytest.ini"} <= wheel_files
 

@@ -313,7 +313,7 @@ def may_reset_session(spec: PortProbeSpec, inventory: Inventory, configuration: 
     """Return whether a port probe could reset a BGP session, by connecting from a passwordless peer's address.
 
     With graceful restart, BIRD takes such a connection for a restart of the peer, and drops the Established session.
-    See findings/bird-port-check-resets-the-session.sh.
+    See tests/upstream/bird-port-check-resets-the-session.sh.
     """
     if spec.role is not PortRole.BGP:
         return False

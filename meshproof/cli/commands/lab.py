@@ -31,8 +31,7 @@ from meshproof.provision.lab_options import (
 )
 from meshproof.provision.provider import LAB
 lazy from meshproof.cli.commands.heal import open_outages
-lazy from meshproof.lab.faults.admin import RunningLabAdmin
-lazy from meshproof.lab.faults.model import FaultError
+lazy from meshproof.lab.admin import FaultError, RunningLabAdmin
 lazy from meshproof.lab.in_use.events import random_events
 lazy from meshproof.lab.in_use.tenants import SETTLE_TIMEOUT, add_tenants, remove_tenants
 lazy from meshproof.lab.kubeadm import addons

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.lab.tools.properties import FILE, broken_properties, read_trial
 from meshproof.reporting.terminal import SCREEN_COLUMNS, format_summary
 from tests.cases.replays import replay_in_process
 from tests.cases.stored_causes import NAMES, assert_stored_causes
 from tests.cases.whole_replay import WholeReplay
+from tests.trials.properties import FILE, broken_properties, read_trial
 
 RECORDINGS = sorted(path.parent for path in Path(__file__).parent.glob(f"*/*/{FILE}"))
 

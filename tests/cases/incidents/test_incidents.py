@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.lab.faults import catalogue
-from meshproof.lab.faults.incidents import incidents, unready_by_network
-from meshproof.lab.faults.model import together
-from meshproof.lab.tools.cause_review import review_incident
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.reporting.database_state import TOLERATED
 from tests.cases.replays import replay_in_process
+from tests.trials.cause_review import review_incident
+from tests.trials.faults import catalogue
+from tests.trials.faults.incidents import incidents, unready_by_network
+from tests.trials.faults.model import together
 
 RECORDINGS = sorted(path.parent for path in Path(__file__).parent.glob("*/*/fleet.json"))
 

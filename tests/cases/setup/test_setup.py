@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.lab.faults.setup import missing_steps
-from meshproof.lab.tools.cause_review import review_setup
 from meshproof.lab.topology import TOPOLOGIES
 from tests.cases.replays import replay_in_process
+from tests.trials.cause_review import review_setup
+from tests.trials.faults.setup import missing_steps
 
 RECORDINGS = sorted(path.parent for path in Path(__file__).parent.glob("*/*/fleet.json"))
 

@@ -9,8 +9,8 @@ from kubernetes import client, config
 from kubernetes.stream import stream
 
 from meshproof.lab.access import LabAccess, environment
-from meshproof.lab.faults.model import PlantedFault
 from tests.lab.polling import eventually
+from tests.trials.faults.model import PlantedFault
 
 EAST, SECOND = "us-east-1", "us-east-2"
 EAST_DNS, THIRD_DNS = "172.20.0.10", "172.22.0.10"

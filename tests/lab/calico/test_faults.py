@@ -51,4 +51,4 @@ def test_failed_requests_flip_no_verdict(lab, tmp_path):
         *selection,
     ]
 
-    assert subprocess.run([sys.executable, "-m", "meshproof.lab.tools.sweep", *options], cwd=ROOT).returncode == 0
+    assert subprocess.run([sys.executable, "-m", "tests.trials.sweep", *options], cwd=ROOT).returncode == 0

@@ -3,12 +3,12 @@
 from contextlib import ExitStack, closing
 
 from meshproof.gathering.on_demand import probe_pods
-from meshproof.lab.faults.model import PlantedFault
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.reachability import database
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.suites.reachability.test_gray_failures import test_database_ports_carry_full_size_segments as check
 from tests.lab.polling import eventually
+from tests.trials.faults.model import PlantedFault
 
 
 def test_delay_that_ends_after_the_first_measurement(fleet, admin, faults, monkeypatch):

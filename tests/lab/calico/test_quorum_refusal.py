@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from meshproof.lab.faults.admin import RunningLabAdmin
+from meshproof.lab.admin import RunningLabAdmin
 from tests.lab.outages import leftovers
 
 

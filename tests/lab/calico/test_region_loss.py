@@ -8,10 +8,10 @@ import pytest
 
 from meshproof.gathering.lifecycle import is_terminating
 from meshproof.kube.labels import OWNED
-from meshproof.lab.faults.admin import wait_for
-from meshproof.lab.faults.steps.database_client import has_failed_over
-from meshproof.lab.faults.steps.region import PowerOff
+from meshproof.lab.admin import wait_for
 from tests.lab.drafts import init
+from tests.trials.faults.steps.database_client import has_failed_over
+from tests.trials.faults.steps.region import PowerOff
 
 CERTIFICATES = {"ca.pem": "ca.crt", "root.pem": "client.root.crt", "root-key.pem": "client.root.key"}
 

@@ -5,10 +5,10 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.lab.faults.model import PlantedFault
-from meshproof.lab.faults.steps.calico import edit_policy
 from meshproof.lab.topology import aws_calico
 from tests.lab.polling import eventually
+from tests.trials.faults.model import PlantedFault
+from tests.trials.faults.steps.calico import edit_policy
 
 REQUIREMENTS = [f"--requirement={name}" for name in ("NET-POL-009", "NET-POL-013", "NET-DNS-001", "NET-DNS-004")]
 

@@ -9,10 +9,10 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import yaml
 
-from meshproof.lab.faults.dns import DEPLOYMENT
 from meshproof.polling import poll
 from tests.lab.outages import LOST, OTHER
 from tests.paths import ROOT
+from tests.trials.faults.dns import DEPLOYMENT
 
 pytestmark = pytest.mark.changes_lab
 

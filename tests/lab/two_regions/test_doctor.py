@@ -7,7 +7,7 @@ import yaml
 
 from meshproof.cli.main import main
 from meshproof.kube.cluster import Cluster
-from meshproof.lab.faults.admin import RunningLabAdmin
+from meshproof.lab.admin import RunningLabAdmin
 
 EAST = "us-east-1"
 

@@ -7,9 +7,9 @@ import yaml
 
 from meshproof.cli.main import main
 from meshproof.lab.access import LabAccess
-from meshproof.lab.faults import flows
-from meshproof.lab.faults.model import Create
-from meshproof.lab.faults.steps.node import drop_on_node, ip_add
+from tests.trials.faults import flows
+from tests.trials.faults.model import Create
+from tests.trials.faults.steps.node import drop_on_node, ip_add
 
 EAST, OTHER = "us-east-1", "us-east-2"
 SOURCE, TARGET = f"database@{EAST}", f"database@{OTHER}:26257"

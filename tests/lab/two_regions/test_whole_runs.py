@@ -9,10 +9,10 @@ import pytest
 import yaml
 
 from meshproof.cli.main import main
-from meshproof.lab.faults.model import Patch
 from meshproof.lab.in_use.events import random_events
 from meshproof.lab.in_use.tenants import add_tenants, remove_tenants
 from tests.lab.waivers import waive_region_survival
+from tests.trials.faults.model import Patch
 
 COREFILE = "/api/v1/namespaces/kube-system/configmaps/coredns"
 NOT_DISRUPTIVE = ("-m", "not disruptive", "--port-scan=sample")

@@ -48,7 +48,7 @@ def test_names_the_rejected_route(tmp_path):
     predicted = predict_coverage(read_facts(RECORDING / "fleet.json", Fleet))
     assert predicted.counts["not-applicable"] == report["counts"]["not-applicable"], "`doctor` counts as a run does"
     stale = [row["id"] for row in recorded_rows(report) if row["verdict"] == "inconclusive" and not row["follows_from"]]
-    assert not stale, "run `python -m meshproof.lab.tools.record demo`"
+    assert not stale, "run `python -m tests.trials.record demo`"
     assert (tmp_path / "latest" / "compliance.html").is_file()
 
 

@@ -15,8 +15,8 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError, ApiUnreachable
 from meshproof.kube.objects import ObjectList, trim
 from meshproof.kube.view import MAX_AGE, PODS, WATCH_PERIOD, Informer
-from meshproof.lab.tools.bench_tenants import ApiDouble, tenant_objects
 from meshproof.model.fleet import ClusterHandle
+from tests.trials.bench_tenants import ApiDouble, tenant_objects
 from tests.unit.probes.gather_snapshot import gather
 
 GONE = ApiError("east", "GET", 410, "too old resource version")

@@ -90,7 +90,7 @@ def test_replication_is_strictly_synchronous():
 
 
 def test_patroni_timers_are_valid_and_fit_rto(tmp_path):
-    umask = os.umask(0o077)  # the import changes it: findings/patroni-import-changes-umask.sh
+    umask = os.umask(0o077)  # the import changes it: tests/upstream/patroni-import-changes-umask.sh
     from patroni.config import Config
 
     os.umask(umask)

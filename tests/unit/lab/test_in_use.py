@@ -4,7 +4,7 @@ from itertools import islice, takewhile
 
 import pytest
 
-from meshproof.lab.faults.model import FaultError
+from meshproof.lab.admin import FaultError
 from meshproof.lab.in_use.events import INTERVAL_S, RestartApiServer, schedule
 from meshproof.lab.in_use.tenants import objects, require_simulated_cni
 from meshproof.lab.kubeadm import workloads

@@ -17,7 +17,6 @@ import asyncssh
 import pytest
 import yaml
 
-from meshproof.lab.faults.steps.untrusted_ca import untrusted_ca_pem
 from meshproof.provision.bootstrap.cluster import bootstrap
 from meshproof.provision.bootstrap.kubeadm import Kubeadm, init_configuration
 from meshproof.provision.bootstrap.ssh import SCRIPTS, RemoteHost
@@ -26,6 +25,7 @@ from meshproof.provision.errors import ProvisionError
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.steps import StepContext
 from tests.programs import require_program
+from tests.trials.faults.steps.untrusted_ca import untrusted_ca_pem
 
 HOSTS = tuple(Host(f"n{index}", "127.0.0.1", IPv4Address("10.0.1.10") + index) for index in range(4))
 CLUSTER = ClusterSpec("east", HOSTS, IPv4Network("10.10.0.0/16"), IPv4Network("10.43.0.0/16"))

@@ -9,10 +9,10 @@ from pkgutil import resolve_name
 
 import pytest
 
-from meshproof.lab.tools import bench
-from meshproof.lab.tools.bench_checkout import BenchError, count_pod_creations, export_baseline
-from meshproof.lab.tools.bench_down import down_ratios
-from meshproof.lab.tools.bench_relay import start_relay
+from tests.trials import bench
+from tests.trials.bench_checkout import BenchError, count_pod_creations, export_baseline
+from tests.trials.bench_down import down_ratios
+from tests.trials.bench_relay import start_relay
 from tests.unit.probes.request_counter import WRAPPERS
 
 

@@ -2,10 +2,9 @@
 
 import pytest
 
-from meshproof.lab.faults import catalogue
-from meshproof.lab.faults.generated import generate
-from meshproof.lab.faults.model import CommandOutput
-from meshproof.lab.tools.cause_review import (
+from meshproof.lab.admin import CommandOutput
+from meshproof.lab.topology import TOPOLOGIES
+from tests.trials.cause_review import (
     OUTSIDE_LAB,
     SAME_RESULT,
     SHOWS_FAULT,
@@ -13,9 +12,10 @@ from meshproof.lab.tools.cause_review import (
     run_confirm,
     wrong_places,
 )
-from meshproof.lab.tools.proof import FaultTrial
-from meshproof.lab.tools.trial_batches import suits_default_tier
-from meshproof.lab.topology import TOPOLOGIES
+from tests.trials.faults import catalogue
+from tests.trials.faults.generated import generate
+from tests.trials.proof import FaultTrial
+from tests.trials.trial_batches import suits_default_tier
 
 LAB = TOPOLOGIES["aws-calico"]("demo")
 FAULTS = {fault.name: fault for fault in catalogue(LAB)}

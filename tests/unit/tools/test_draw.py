@@ -6,13 +6,13 @@ from dataclasses import replace
 import pytest
 
 from meshproof.judge.answers import Answer
-from meshproof.lab.faults.reference import LabHealth
-from meshproof.lab.faults.survey import Failure
-from meshproof.lab.tools.draw import draw
-from meshproof.lab.tools.properties import ScriptTrial, Trial, broken_properties
 from meshproof.reporting.model import Compliance
 from tests.cases.incidents.test_incidents import RECORDINGS
 from tests.cases.replays import replay_in_process
+from tests.trials.draw import draw
+from tests.trials.faults.reference import LabHealth
+from tests.trials.faults.survey import Failure
+from tests.trials.properties import ScriptTrial, Trial, broken_properties
 
 NAMES = {f"{region}.{name}": Failure(name, region, (), ()) for region in "ab" for name in "wxyz"}
 HEALTHY = LabHealth(traffic=True, dns=True, members=3, silent_clusters=(), is_observable=True, is_ready=True)

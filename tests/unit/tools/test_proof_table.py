@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.lab.tools import proof_table
-from meshproof.lab.tools.proof import FaultTrial
-from meshproof.lab.tools.proof_table import WITHOUT_FAULT, merged, published_trials, render_page, unproven
 from tests.paths import ROOT
+from tests.trials import proof_table
+from tests.trials.proof import FaultTrial
+from tests.trials.proof_table import WITHOUT_FAULT, merged, published_trials, render_page, unproven
 
 DETECTED = FaultTrial("one-way-drop", "aws-calico", "NET-POD-002", "pod", detected=True, places=["a", "b", "c"])
 

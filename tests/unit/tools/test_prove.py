@@ -7,12 +7,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshproof.lab.faults.model import FaultError
-from meshproof.lab.tools import prove
-from meshproof.lab.tools.proof import FaultTrial, ProofRecord
+from meshproof.lab.admin import FaultError
 from meshproof.model.plan import Waiver
 from meshproof.model.verdict import Finding, conclude
 from meshproof.storage.serialization import to_json
+from tests.trials import prove
+from tests.trials.proof import FaultTrial, ProofRecord
 
 AWS, AZURE = "aws-calico", "azure-cilium"
 

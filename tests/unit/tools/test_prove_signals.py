@@ -1,4 +1,4 @@
-"""Tests that an interrupted `lab/tools/prove.py` leaves no process, lab or temporary file behind."""
+"""Tests that an interrupted `tests/trials/prove.py` leaves no process, lab or temporary file behind."""
 
 import os
 import signal
@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.lab.faults.admin import wait_for
-from meshproof.lab.tools.prove import HEAL_TIMEOUT, ROOT
+from meshproof.lab.admin import wait_for
 from meshproof.provision.process import Process
+from tests.trials.prove import HEAL_TIMEOUT, ROOT
 
 DRIVER = """
 import subprocess, sys
@@ -18,10 +18,10 @@ from dataclasses import replace
 from types import SimpleNamespace
 from meshproof.model.layer import Layer
 from meshproof.lab import launcher, state
-from meshproof.lab.faults.model import Fault
+from tests.trials.faults.model import Fault
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.provision.process import Process
-from meshproof.lab.tools import prove
+from tests.trials import prove
 
 def launch(topology, folder, progress):
     process = subprocess.Popen(["setpriv", "--pdeathsig=KILL", "sleep", "infinity"])

@@ -4,11 +4,11 @@ from collections import deque
 
 import pytest
 
-from meshproof.lab.faults.model import Fault, NftFilter
-from meshproof.lab.faults.steps.database import ReconfigureMember
-from meshproof.lab.faults.steps.objects import EditSecret
-from meshproof.lab.tools.trial_batches import are_independent, one_per_requirement, take_batch
 from meshproof.model.layer import Layer
+from tests.trials.faults.model import Fault, NftFilter
+from tests.trials.faults.steps.database import ReconfigureMember
+from tests.trials.faults.steps.objects import EditSecret
+from tests.trials.trial_batches import are_independent, one_per_requirement, take_batch
 
 
 def fault(requirement, *steps, **fields):

@@ -8,7 +8,6 @@ import pytest
 
 from meshproof.analysis.policy.conformance.closed_world import evaluate_undeclared_flows
 from meshproof.analysis.policy.conformance.scope import restrict_policies
-from meshproof.lab.tools.bench_tenants import add_tenants
 from meshproof.model.facts import Gap, Policies, PolicyObject
 from meshproof.model.fleet import Fleet
 from meshproof.model.flows import DeclaredFlow
@@ -16,6 +15,7 @@ from meshproof.model.verdict import Outcome
 from meshproof.storage.facts import read_facts
 from meshproof.storage.serialization import from_json, to_json
 from meshproof.suites.policy import test_rules as rules
+from tests.trials.bench_tenants import add_tenants
 
 RECORDINGS = Path(__file__).parents[3] / "recordings"
 CALICO = "projectcalico.org/v3"

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.lab.faults import CATALOGUES, catalogue
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.catalogue import load_catalogue
+from tests.trials.faults import CATALOGUES, catalogue
 
 ROOT = Path(__file__).parents[4]
 CATALOGUE = {profile: faults() for profile, faults in CATALOGUES.items()}

@@ -4,11 +4,11 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from meshproof.lab.faults.model import CommandOutput, FaultError
-from meshproof.lab.faults.steps import cloud
-from meshproof.lab.faults.underlay.cloud import faults
+from meshproof.lab.admin import CommandOutput, FaultError
 from meshproof.lab.topology import aws_calico, azure_cilium
 from meshproof.model.facts import SecurityRule
+from tests.trials.faults.steps import cloud
+from tests.trials.faults.underlay.cloud import faults
 
 LISTING = """\
 table bridge vpc {

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.lab.faults.model import CommandOutput, FaultError
-from meshproof.lab.faults.steps.database import FilterStandby
+from meshproof.lab.admin import CommandOutput, FaultError
 from meshproof.lab.topology import azure_cilium
+from tests.trials.faults.steps.database import FilterStandby
 
 PLAN = azure_cilium("faults").plan
 FIRST, SECOND, THIRD = (region.name for region in PLAN.regions)

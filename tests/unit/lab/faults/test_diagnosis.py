@@ -1,6 +1,6 @@
 """Tests that root cause analysis finds the layer of each fault from its recorded violations.
 
-`violations.json` lists, by profile and fault, the requirements violated in a run of `lab/tools/prove.py`. The suffix
+`violations.json` lists, by profile and fault, the requirements violated in a run of `tests/trials/prove.py`. The suffix
 `@layer` is the layer that the judge reported.
 """
 
@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from meshproof.judge.diagnosis.root_cause import RootCause, Violation, find_root_causes
-from meshproof.lab.faults import CATALOGUES
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.layer import Layer
+from tests.trials.faults import CATALOGUES
 
 VIOLATIONS: dict[str, dict[str, list[str]]] = json.loads(Path(__file__).with_name("violations.json").read_text())
 MIN_ACCURACY = 0.95

@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshproof.lab.faults.edits import list_edits, merged
+from tests.trials.faults.edits import list_edits, merged
 
 CASES = {
     "number": ({"port": 53}, [{"port": 52}]),

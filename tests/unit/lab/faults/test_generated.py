@@ -5,11 +5,11 @@ from types import SimpleNamespace
 import pytest
 
 from meshproof.analysis.trace import Hop, Loss, LossKind
-from meshproof.lab.faults import CATALOGUES
-from meshproof.lab.faults.generated import generate
-from meshproof.lab.tools.placement import AMONG_TWO, RIGHT, UNPLACED, WRONG, judge_placement
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.subjects import NodeRef
+from tests.trials.faults import CATALOGUES
+from tests.trials.faults.generated import generate
+from tests.trials.placement import AMONG_TWO, RIGHT, UNPLACED, WRONG, judge_placement
 from tests.unit.analysis.test_trace import FLOW
 
 

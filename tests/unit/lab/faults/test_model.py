@@ -4,10 +4,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshproof.lab.faults.model import Fault, FaultError, NftFilter, Patch
-from meshproof.lab.faults.steps.objects import EditObject
+from meshproof.lab.admin import FaultError
 from meshproof.model.layer import Layer
 from meshproof.model.verdict import Finding
+from tests.trials.faults.model import Fault, NftFilter, Patch
+from tests.trials.faults.steps.objects import EditObject
 
 STORED = {"spec": {"replicas": 1, "ports": [{"port": 53, "protocol": "UDP"}]}}
 UNCHANGED = SimpleNamespace(get=lambda *_: STORED, patch=lambda *_: None)

@@ -2,9 +2,9 @@
 
 import pytest
 
-from meshproof.lab.faults.model import CommandOutput
-from meshproof.lab.faults.steps.calico import EditBirdConfig, rejects_after_restart
+from meshproof.lab.admin import CommandOutput
 from meshproof.lab.topology import aws_calico
+from tests.trials.faults.steps.calico import EditBirdConfig, rejects_after_restart
 
 EAST, OHIO, _ = aws_calico("faults").regions
 NODE, BLOCK = EAST.nodes[-1], OHIO.nodes[1].block

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from meshproof.lab import state
-from meshproof.lab.faults.admin import wait_for
+from meshproof.lab.admin import wait_for
 from meshproof.lab.runtime import cgroups
 
 

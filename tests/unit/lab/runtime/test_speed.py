@@ -6,7 +6,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from meshproof.lab.faults import catalogue
 from meshproof.lab.network.fabric import IPIP_PEERING_RATE
 from meshproof.lab.runtime import speed
 from meshproof.lab.topology import aws_calico, azure_cilium, topology_from_spec
@@ -16,6 +15,7 @@ from meshproof.probes.database.interface import workload_timeout
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.provider import resolve_environment
 from meshproof.provision.providers.lab import LabProvider, request_timeout, scaling_note, with_scaled_defaults
+from tests.trials.faults import catalogue
 
 SLOW = replace(aws_calico("slow"), slowdown=2.5)
 FACTORS = [1.0, 1.5, 2.5, speed.MAX_SLOWDOWN]

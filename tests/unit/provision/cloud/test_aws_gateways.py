@@ -91,7 +91,8 @@ def responses():
                         TransitGatewayAttachmentId=attachment,
                     )
         read = query_aws(NAMES)
-    # moto omits next hops, and shows the requester's end in both regions (findings/moto-transit-peering-accepter.sh).
+    # moto omits next hops, and shows the requester's end in both regions:
+    # tests/upstream/moto-transit-peering-accepter.sh
     for (name, cidr), attachment in next_hops.items():
         transit_route(read[name], cidr)["TransitGatewayAttachments"] = [{"TransitGatewayAttachmentId": attachment}]
     accepter = find(read[WEST]["TransitGatewayAttachments"], ResourceType="peering")

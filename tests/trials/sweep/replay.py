@@ -1,0 +1,139 @@
+"""Replay recorded observers with one failing request at a time, and compare the verdicts."""
+
+from collections import Counter, deque
+from collections.abc import Iterator, Mapping
+from contextlib import closing
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any, NamedTuple
+from unittest.mock import Mock
+
+from meshproof.judge.checks import Check, call_check
+from meshproof.model.cache import cached_on_facts
+from meshproof.model.errors import RequirementInconclusive
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Outcome, Verdict
+from meshproof.probes.runtime.clusters import Clusters
+from tests.trials.sweep.failures import REPEAT
+from tests.trials.sweep.recording import SweepRecording
+from tests.trials.sweep.transport import InjectionPoint, Request, SweepTransport
+
+
+class ReplayedVerdict(NamedTuple):
+    """A check's outcome, reason, number of examined objects, and the fact families that it read."""
+
+    outcome: Outcome
+    reason: str
+    examined: int
+    families: frozenset[str]
+
+
+@dataclass
+class SweepResult:
+    """The result of failing each request of one fact family in one recording.
+
+    Attributes:
+        requests: the number of distinct requests.
+        points: the number of combinations of a request and a failure that were tried.
+        compound: the number of those combinations after which a request had no recorded response, and failed as well.
+        flips: forbidden changes of a verdict, and other reasons for which the sweep fails; one line each.
+    """
+
+    requests: int = 0
+    points: int = 0
+    compound: int = 0
+    flips: list[str] = field(default_factory=list)
+
+
+def evaluate(check: Check, plan: Plan, families: Mapping[str, Any]) -> ReplayedVerdict:
+    """Call a check without pytest, and return its verdict: inconclusive if its facts are absent or an exception."""
+
+    def lookup(name: str) -> object:
+        value = {**families, "plan": plan, "evidence": Mock()}.get(name, LookupError(name))
+        if isinstance(value, Exception):
+            raise RequirementInconclusive(str(value))
+        return value
+
+    try:
+        verdict = call_check(check.function, lookup)
+    except Exception as error:
+        verdict = Verdict(
+            Outcome.VIOLATED if isinstance(error, AssertionError) else Outcome.INCONCLUSIVE, "", repr(error)
+        )
+    return ReplayedVerdict(verdict.outcome, verdict.observed, verdict.examined, check.inputs)
+
+
+def is_flip(before: ReplayedVerdict, after: ReplayedVerdict, failure: str) -> bool:
+    """Return whether an injected request failure changed a check's verdict in a way that is not allowed.
+
+    A verdict may become inconclusive or, if `failure` is "forbidden", not tested. A verdict that stays met must not
+    cover fewer objects, because a violation among the omitted objects would have been hidden.
+    """
+    if after.outcome is before.outcome:
+        return after.outcome is Outcome.MET and after.examined < before.examined
+    return after.outcome is not Outcome.INCONCLUSIVE and (failure, after.outcome) != ("forbidden", Outcome.NOT_TESTED)
+
+
+def select_points(counts: Counter[Request], sample: int | None) -> list[InjectionPoint]:
+    """Return all (request, failure) pairs, or a sample that covers as many requests as possible."""
+    random, ranked = Random(0), []
+    for request, count in counts.items():
+        names = [name for name in request.failures if name != REPEAT or count > 1]
+        ranks = random.sample(range(len(names)), len(names))
+        ranked += [
+            (rank + random.random(), InjectionPoint(request, name)) for rank, name in zip(ranks, names, strict=True)
+        ]
+    return sorted(point for _, point in sorted(ranked)[:sample])  # by request, so that equal facts are adjacent
+
+
+@cached_on_facts
+def _baseline(recording: SweepRecording) -> dict[Check, ReplayedVerdict]:
+    return {check: evaluate(check, recording.fleet.plan, recording.facts) for check in recording.checks}
+
+
+def sweep(recording: SweepRecording, family: str, sample: int | None = None) -> SweepResult:
+    """Fail in turn the requests that gather one kind of facts (`family`); return the forbidden verdict changes.
+
+    After each failure, the checks that read those facts are evaluated again; see `is_flip`. `sample` limits the number
+    of failures that are replayed.
+    """
+    plan, result = recording.fleet.plan, SweepResult()
+    baseline = {check: baseline for check, baseline in _baseline(recording).items() if family in baseline.families}
+    recent = deque([(recording.facts[family], baseline)], maxlen=4)
+    for point, facts in _observations(recording, family, result, sample):
+        evaluated = next((verdicts for known, verdicts in recent if known == facts), {})
+        if not evaluated:
+            evaluated = {check: evaluate(check, plan, recording.facts | {family: facts}) for check in baseline}
+            recent.append((facts, evaluated))
+        for check, before in baseline.items():
+            after = evaluated[check]
+            if is_flip(before, after, point.failure) if point else after.outcome is not before.outcome:
+                cause = f"{point.failure} of {point.request}" if point else "replay without a failure"
+                change = f"{before.outcome.value} -> {after.outcome.value}"
+                result.flips.append(f"{check.requirement} {change} | {cause} | {after.reason}")
+    return result
+
+
+def _observations(
+    recording: SweepRecording, family: str, result: SweepResult, sample: int | None
+) -> Iterator[tuple[InjectionPoint | None, Any]]:
+    """Gather one kind of facts again with one injected failure at a time, and yield (injected failure, facts).
+
+    A replay first yields (None, the facts without a failure). If it is repeatable, it then tries each failure of
+    each request, or at most `sample` of them. Facts that use streams cannot be replayed, so their recorded results
+    are yielded. The counts of requests and of injected failures in `result` are updated.
+    """
+    if live := recording.live.get(family):
+        result.requests, result.points = len({point.request for point in live}), len(live)
+        yield from live.items()
+        return
+    with closing(Clusters(recording.fleet, recording.run_id, lambda: recording.facts["networks"])) as clusters:
+        control = SweepTransport(recording.responses[family], recording.run_id)
+        yield None, recording.observe(family, clusters, control)
+        result.requests = len(control.counts)
+        result.flips += (f"not repeatable | {request}" for request in control.unrecorded)
+        for point in () if result.flips else select_points(control.counts, sample):
+            transport = SweepTransport(control.responses, recording.run_id, point=point)
+            yield point, recording.observe(family, clusters, transport)
+            result.points += point.request in transport.counts
+            result.compound += bool(transport.unrecorded)
