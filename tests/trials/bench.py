@@ -1,7 +1,6 @@
-"""Benchmark the working tree; write `reports/bench.json` and `reports/bench.md`. See docs/internals/performance.md.
+"""Run the benchmarks; write `reports/bench.json` and `reports/bench.md`. See docs/internals/performance.md.
 
     python -m tests.trials.bench [--only BENCHMARK ...] [--runs N] [--profile PROFILE] [--lab NAME]
-                                        [--baseline COMMIT]
 
 Exit code: 0 if everything requested was measured, 1 otherwise, 4 for a usage error.
 """
@@ -24,15 +23,17 @@ from statistics import median
 from typing import Any, NoReturn
 
 from meshproof.provision.lab_options import AWS_CALICO, MESH_PROFILES
+from tests.paths import ROOT
 from tests.trials import bench_down, bench_mesh
-from tests.trials.bench_checkout import (
-    CURRENT,
+from tests.trials.bench_commands import (
     WITH_PEAK,
     BenchError,
-    Checkout,
     Timing,
-    export_baseline,
+    environment_of,
     pods_created,
+    run_command,
+    run_suites,
+    started_lab,
 )
 from tests.trials.bench_tenants import ApiDouble, add_tenants, tenant_objects
 
@@ -71,15 +72,10 @@ METRICS = {
     "serial_requests": f"requests to the agents of 3 x {SCALE_NODES} nodes that wait for each other",
     "serial_all_requests": "all those requests",
     "down_healthy_s": "`meshproof run` with the file from `init` and the verifier's token, on a healthy lab",
-    "down_healthy_share": "its median divided by the baseline's",
     "down_port_s": "the same run while a worker drops the kubelet's port",
-    "down_port_share": "its median divided by the baseline's",
     "down_unplugged_s": "the same run, just after a worker has been unplugged",
-    "down_unplugged_share": "its median divided by the baseline's",
     "down_kubelet_s": "the same run while the kubelet of a database node hangs",
-    "down_kubelet_share": "its median divided by the baseline's",
     "down_kubelet_first_s": "the time until it prints that the node is not Ready",
-    "down_kubelet_first_share": "its median divided by that of the baseline's whole run",
     "down_region_s": "the same run while a region is powered off",
     "down_region_growth": "its median divided by the healthy run's",
     "events_repeated_probes": "probes sent in repetitions, under `lab events` with the sample's number as its seed",
@@ -125,8 +121,6 @@ METRICS = {
     "scan_nmap_cpu_s": "its CPU time",
     "scan_nmap_syns": "its SYNs",
     "scan_cpu_share": "the agent's CPU time divided by nmap's in the same sample",
-    "verify_s": "`make verify`",
-    "test_s": "`make test`",
     "kubeadm_up_s": "`meshproof lab up lab:kubeadm`",
 }
 
@@ -137,126 +131,99 @@ WARM_UP = ("DB-FORM-001",)
 
 FAILED = ("violated", "inconclusive")
 
-Samples = dict[str, list[float]]
-Measurements = Iterator[tuple[Samples, Mapping[str, float]]]
-"""For each tree, its samples so far and the values to add to them."""
+Measurements = Iterator[Mapping[str, float]]
+"""Values by metric name, each of which is one sample."""
 
 
 @dataclass
 class Bench:
-    """The benchmarks and their results. Each call of a benchmark measures the baseline, if any, then the working tree.
+    """The benchmarks and their results.
 
     Attributes:
-        verdict_changes: by requirement, the verdicts of the baseline and the working tree; see `changed_verdicts`.
-        baseline: the commit or checkout to compare with, or "".
-        commit: the baseline's abbreviated hash, once the baseline has been measured.
+        failed: the verdicts of the requirements that were violated or inconclusive on a healthy mesh, by id.
         lab: the name of a running lab to use instead of new ones, or "".
         runs: the number of samples for the benchmarks that take all their samples in one call (`SHARED_SETUP`).
     """
 
     profile: str
-    before: Samples = field(default_factory=dict)
-    after: Samples = field(default_factory=dict)
-    verdict_changes: dict[str, tuple[str, str]] = field(default_factory=dict)
-    baseline: str = ""
-    commit: str = ""
+    samples: dict[str, list[float]] = field(default_factory=dict)
+    failed: dict[str, str] = field(default_factory=dict)
     lab: str = ""
     runs: int = 1
 
-    def _trees(self) -> Iterator[tuple[Checkout, Samples]]:
-        if self.baseline:
-            checkout = export_baseline(self.baseline)
-            self.commit = checkout.commit
-            yield checkout, self.before
-        yield CURRENT, self.after
-
     @contextmanager
-    def _lab(self, checkout: Checkout) -> Iterator[tuple[str, Path]]:
+    def _lab(self) -> Iterator[tuple[str, Path]]:
         """Yield the name and the environment file of a lab whose database is ready."""
-        with nullcontext((self.lab, 0.0)) if self.lab else checkout.lab(self.profile, "--database") as (name, _):
-            environment = checkout.environment_of(name)
-            checkout.run_suites(environment, WARM_UP)
+        with nullcontext((self.lab, 0.0)) if self.lab else started_lab(self.profile, "--database") as (name, _):
+            environment = environment_of(name)
+            run_suites(environment, WARM_UP)
             yield name, environment
 
     def suites(self) -> Measurements:
-        """Time the non-disruptive checks. Only one lab runs at a time, so that it alone adds to the CPU time."""
-        verdicts = []
-        for checkout, samples in self._trees():
-            with self._lab(checkout) as (_, environment):
-                admin_kubeconfig = environment.with_name("kubeconfig")
-                earlier_pods = pods_created(admin_kubeconfig)
-                run = checkout.run_suites(environment)
-                pods = pods_created(admin_kubeconfig) - earlier_pods
-            verdicts.append({row["id"]: row["verdict"] for row in run.report["requirements"]})
-            sample = {
-                "s": run.timing.wall_s,
-                "cpu_s": run.timing.cpu_s,
-                "machine_cpu_s": run.timing.machine_cpu_s,
-                "traffic_mb": run.report["run"]["probe_bytes"] / 1e6,
-                "pods": pods,
-                "requests": run.counts["requests"],
-                "probes": run.counts["probes"],
-            }
-            yield samples, {f"suites_{unit}": value for unit, value in sample.items()}
-        self.verdict_changes |= changed_verdicts(verdicts[0], verdicts[-1])
+        """Time the non-disruptive checks."""
+        with self._lab() as (_, environment):
+            admin_kubeconfig = environment.with_name("kubeconfig")
+            earlier_pods = pods_created(admin_kubeconfig)
+            run = run_suites(environment)
+            pods = pods_created(admin_kubeconfig) - earlier_pods
+        self.failed |= failed_verdicts(run.report)
+        yield {
+            "suites_s": run.timing.wall_s,
+            "suites_cpu_s": run.timing.cpu_s,
+            "suites_machine_cpu_s": run.timing.machine_cpu_s,
+            "suites_traffic_mb": run.report["run"]["probe_bytes"] / 1e6,
+            "suites_pods": pods,
+            "suites_requests": run.counts["requests"],
+            "suites_probes": run.counts["probes"],
+        }
 
     def mesh(self, nodes: int) -> Measurements:
         """Time whole runs on one simulated three-region mesh with `nodes` nodes per region. Raises BenchError."""
-        trees, verdicts = list(self._trees()), []
         with bench_mesh.large_mesh(nodes) as mesh:
-            for checkout, samples in trees * self.runs:
-                mesh.prepare(checkout)
-                run = mesh.run(checkout)
-                print(f"mesh{nodes}: {checkout.commit or 'working tree'}: {run.sample()}", file=sys.stderr)
-                verdicts.append(run.verdicts)
-                yield samples, {f"mesh{nodes}_{unit}": value for unit, value in run.sample().items()}
+            for _ in range(self.runs):
+                mesh.prepare()
+                run = mesh.run()
+                print(f"mesh{nodes}: {run.sample()}", file=sys.stderr)
+                self.failed |= failed_verdicts(run.report)
+                yield {f"mesh{nodes}_{unit}": value for unit, value in run.sample().items()}
             if dropped := mesh.dropped_packets():
                 raise BenchError(f"the relay between the regions dropped {dropped} packets; use an idle host")
-        for run_verdicts in verdicts:
-            self.verdict_changes |= changed_verdicts(verdicts[0], run_verdicts)
 
     def faults(self) -> Measurements:
         """Time runs on the largest simulated mesh that has probe agents, while one node has a fault."""
         with bench_mesh.large_mesh(max(bench_mesh.RUN_NODES)) as mesh:
-            mesh.prepare(CURRENT)
-            yield self.after, bench_mesh.measure_faults(mesh)
+            mesh.prepare()
+            yield bench_mesh.measure_faults(mesh)
 
     def init(self) -> Measurements:
         """Time `meshproof init` on one simulated mesh of `SCALE_NODES` nodes per region, too many for agents."""
-        trees = list(self._trees())
         with bench_mesh.large_mesh(SCALE_NODES) as mesh:
-            for checkout, samples in trees * self.runs:
-                timing = mesh.init(checkout)
-                yield samples, {"init_s": timing.wall_s, "init_cpu_s": timing.cpu_s, "init_mb": timing.peak_mb}
+            for _ in range(self.runs):
+                timing = mesh.init()
+                yield {"init_s": timing.wall_s, "init_cpu_s": timing.cpu_s, "init_mb": timing.peak_mb}
 
     def serial(self) -> Measurements:
-        """Count the requests to simulated agents that gathering facts takes: those sent one after another, and all.
-
-        The baseline, if any, and the working tree are each measured.
-        """
-        script = (CURRENT.root / "tests/unit/probes/serial_requests.py").read_text()
-        for checkout, samples in self._trees():
-            counts = json.loads(checkout.run(checkout.python, "-c", script, str(SCALE_NODES)).output)
-            print(f"serial: {checkout.commit or 'working tree'}: {counts}", file=sys.stderr)
-            yield samples, {"serial_requests": sum(counts["serial"].values()), "serial_all_requests": counts["all"]}
+        """Count the requests to simulated agents that gathering facts takes: those sent one after another, and all."""
+        timing = run_command(sys.executable, "-m", "tests.unit.probes.serial_requests", str(SCALE_NODES))
+        counts = json.loads(timing.output)
+        print(f"serial: {counts}", file=sys.stderr)
+        yield {"serial_requests": sum(counts["serial"].values()), "serial_all_requests": counts["all"]}
 
     def down(self) -> Measurements:
         """Time runs at the default tier while a node or a region is down. All samples share one lab."""
-        trees = dict(self._trees())
-        with self._lab(CURRENT) as (lab, _):
-            for checkout, sample in bench_down.measure_down(list(trees), lab, self.runs):
-                print(f"down: {checkout.commit or 'working tree'}: {sample}", file=sys.stderr)
-                yield trees[checkout], sample
-        yield self.after, bench_down.down_ratios(self.before, self.after)
+        with self._lab() as (lab, _):
+            for sample in bench_down.measure_down(lab, self.runs):
+                print(f"down: {sample}", file=sys.stderr)
+                yield sample
+        yield {"down_region_growth": median(self.samples["down_region_s"]) / median(self.samples["down_healthy_s"])}
 
     def events(self) -> Measurements:
-        """Count the probes that a run repeats under random cluster events. Both source trees get the same seeds."""
-        for checkout, samples in self._trees():
-            seed = 1 + len(samples.get("events_exit", ()))
-            with self._lab(checkout) as (lab, environment):
-                events = (checkout.python, "-m", "meshproof", "lab", "events", lab, f"--seed={seed}", "--")
-                run = checkout.run_suites(environment, under=events)
-            yield samples, {"events_repeated_probes": run.counts["repeated"], "events_exit": run.report["run"]["exit"]}
+        """Count the probes that a run repeats under random cluster events."""
+        seed = 1 + len(self.samples.get("events_exit", ()))
+        with self._lab() as (lab, environment):
+            events = (sys.executable, "-m", "meshproof", "lab", "events", lab, f"--seed={seed}", "--")
+            run = run_suites(environment, under=events)
+        yield {"events_repeated_probes": run.counts["repeated"], "events_exit": run.report["run"]["exit"]}
 
     def scale(self) -> Measurements:
         """Measure the time and memory to write a synthetic recording of a large mesh and replay it in one process.
@@ -266,7 +233,7 @@ class Bench:
         for cni, profile in SCALE_PROFILES.items():
             areas = (*NETWORK_AREAS, "NET-POL") if profile == AWS_CALICO else NETWORK_AREAS
             with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as scratch:
-                run = partial(CURRENT.run, CURRENT.python, "-c", WITH_PEAK, "-m")
+                run = partial(run_command, sys.executable, "-c", WITH_PEAK, "-m")
                 half, whole = (
                     run("tests.unit.analysis.large_world", profile, str(nodes), f"{scratch}/{nodes}")
                     for nodes in (SCALE_NODES // 2, SCALE_NODES)
@@ -287,14 +254,14 @@ class Bench:
                 "probes": probes,
                 "growth": probes / int(half.output.split()[0]),
             }
-            yield self.after, {f"scale_{cni}_{unit}": value for unit, value in sample.items()}
+            yield {f"scale_{cni}_{unit}": value for unit, value in sample.items()}
 
     def gather(self) -> Measurements:
         """Measure the time, memory and requests for gathering and writing the routing tables of a large mesh.
 
         The mesh's responses are replayed. A second run with half the nodes shows how the requests grow.
         """
-        run = partial(CURRENT.run, CURRENT.python, "-c", WITH_PEAK, "-m", "tests.unit.probes.replayed_mesh")
+        run = partial(run_command, sys.executable, "-c", WITH_PEAK, "-m", "tests.unit.probes.replayed_mesh")
         for cni, profile in SCALE_PROFILES.items():
             timings = [run(profile, str(nodes)) for nodes in (SCALE_NODES // 2, SCALE_NODES)]
             half, whole = (json.loads(timing.output.splitlines()[0]) for timing in timings)
@@ -306,32 +273,29 @@ class Bench:
                 "sent_mb": whole["bytes"] / 1e6,
                 "sent_growth": whole["bytes"] / half["bytes"],
             }
-            yield self.after, {f"gather_{cni}_{unit}": value for unit, value in sample.items()}
+            yield {f"gather_{cni}_{unit}": value for unit, value in sample.items()}
 
     def tenants(self) -> Measurements:
         """Measure the memory and API requests for gathering inventory and policies among many unrelated pods."""
-        for checkout, samples in self._trees():
-            yield samples, _gather_among_tenants(checkout, pods=15_000)
-        yield self.after, {"tenants_30000_mb": _gather_among_tenants(CURRENT, pods=30_000)["tenants_mb"]}
+        yield _gather_among_tenants(pods=15_000)
+        yield {"tenants_30000_mb": _gather_among_tenants(pods=30_000)["tenants_mb"]}
 
     def policy(self) -> Measurements:
         """Replay the policy checks with and without other teams' workloads. The verdicts must be the same.
 
         Raises BenchError.
         """
-        for checkout, samples in self._trees():
-            _replay_policy_checks(checkout, pods=0)  # caches the bytecode
-            alone, expected = _replay_policy_checks(checkout, pods=0)
-            shared, counts = _replay_policy_checks(checkout, pods=3_750)
-            if counts != expected:
-                raise BenchError(f"unrelated pods changed the verdicts in {checkout.root} from {expected} to {counts}")
-            yield samples, {"policy_cpu_s": shared.cpu_s, "policy_cpu_growth": shared.cpu_s / alone.cpu_s}
+        _replay_policy_checks(pods=0)  # caches the bytecode
+        alone, expected = _replay_policy_checks(pods=0)
+        shared, counts = _replay_policy_checks(pods=3_750)
+        if counts != expected:
+            raise BenchError(f"unrelated pods changed the verdicts from {expected} to {counts}")
+        yield {"policy_cpu_s": shared.cpu_s, "policy_cpu_growth": shared.cpu_s / alone.cpu_s}
 
     def database(self) -> Measurements:
         """Measure the cost of reading a large CockroachDB's placement and of polling a busy one, both simulated."""
-        script = (CURRENT.root / "tests/unit/probes/database/cockroachdb/busy_cluster.py").read_text()
-        for checkout, samples in self._trees():
-            yield samples, json.loads(checkout.run(checkout.python, "-c", script).output.splitlines()[-1])
+        timing = run_command(sys.executable, "-m", "tests.unit.probes.database.cockroachdb.busy_cluster")
+        yield json.loads(timing.output.splitlines()[-1])
 
     def scan(self) -> Measurements:
         """Scan all ports of a network namespace with the agent and with nmap, in turns. Raises BenchError."""
@@ -339,19 +303,14 @@ class Bench:
             raise BenchError("nmap is not installed; on Debian, as root: apt-get install nmap")
         unshare = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child")
         for _ in range(SCAN_SAMPLES):
-            timing = CURRENT.run(*unshare, CURRENT.python, "-m", "tests.trials.bench_scan")
-            yield self.after, json.loads(timing.output)
-
-    def make(self, target: str) -> Measurements:
-        """Time a make target with the defaults of each tree. Its first run on a machine also installs its tools."""
-        for checkout, samples in self._trees():
-            yield samples, {f"{target}_s": checkout.run("make", target).wall_s}
+            timing = run_command(*unshare, sys.executable, "-m", "tests.trials.bench_scan")
+            yield json.loads(timing.output)
 
     def kubeadm(self) -> Measurements:
         """Time the start of the kubeadm lab. The first start on a machine also builds its root file system."""
-        with CURRENT.lab("kubeadm") as (_, seconds):
+        with started_lab("kubeadm") as (_, seconds):
             pass
-        yield self.after, {"kubeadm_up_s": seconds}
+        yield {"kubeadm_up_s": seconds}
 
 
 BENCHMARKS: dict[str, Callable[[Bench], Measurements]] = {
@@ -368,8 +327,6 @@ BENCHMARKS: dict[str, Callable[[Bench], Measurements]] = {
     "policy": Bench.policy,
     "database": Bench.database,
     "scan": Bench.scan,
-    "verify": partial(Bench.make, target="verify"),
-    "test": partial(Bench.make, target="test"),
     "kubeadm": Bench.kubeadm,
 }
 
@@ -377,12 +334,12 @@ SHARED_SETUP = ("mesh20", "mesh40", "init", "down")
 """The benchmarks that take all their samples in one call."""
 
 
-def _gather_among_tenants(checkout: Checkout, *, pods: int) -> dict[str, float]:
+def _gather_among_tenants(*, pods: int) -> dict[str, float]:
     # The recording's pod CIDRs are too small. Outside them, the inventory keeps every pod, which is the worst case.
     api = ApiDouble(tenant_objects(pods, iter(IPv4Network("100.64.0.0/10"))))
-    script = (CURRENT.root / "tests/unit/probes/gather_snapshot.py").read_text()
+    command = sys.executable, "-c", WITH_PEAK, "-m", "tests.unit.probes.gather_snapshot"
     with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as scratch, api.serving(Path(scratch, "kubeconfig")):
-        timing = checkout.run(checkout.python, "-c", WITH_PEAK, "-c", script, RECORDING, f"{scratch}/kubeconfig")
+        timing = run_command(*command, RECORDING, f"{scratch}/kubeconfig")
     return {
         "tenants_mb": timing.peak_mb,
         "tenants_requests": len(api.requests),
@@ -390,24 +347,20 @@ def _gather_among_tenants(checkout: Checkout, *, pods: int) -> dict[str, float]:
     }
 
 
-def _replay_policy_checks(checkout: Checkout, *, pods: int) -> tuple[Timing, dict[str, int]]:
+def _replay_policy_checks(*, pods: int) -> tuple[Timing, dict[str, int]]:
     with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as scratch:
-        add_tenants(checkout.root / RECORDING, Path(scratch, "recording"), pods)
-        timing = checkout.run(
-            *(checkout.python, "-m", "pytest", "suites/", "-m", "policy", "-n", "0", "-q"),
+        add_tenants(ROOT / RECORDING, Path(scratch, "recording"), pods)
+        timing = run_command(
+            *(sys.executable, "-m", "pytest", "suites/", "-m", "policy", "-n", "0", "-q"),
             *("--replay", f"{scratch}/recording", "--reports", f"{scratch}/reports"),
             accept=(0, 11),
         )
         return timing, json.loads(Path(scratch, "reports/latest/compliance.json").read_text())["counts"]
 
 
-def changed_verdicts(before: Mapping[str, str], after: Mapping[str, str]) -> dict[str, tuple[str, str]]:
-    """Return {requirement id: (verdict before, verdict after)} for the verdicts that changed or now fail.
-
-    A verdict fails if it is violated or inconclusive. A requirement that one side lacks is "absent" there.
-    """
-    pairs = {name: (before.get(name, "absent"), after.get(name, "absent")) for name in {**before, **after}}
-    return {name: (old, new) for name, (old, new) in pairs.items() if (name in before and old != new) or new in FAILED}
+def failed_verdicts(report: Mapping[str, Any]) -> dict[str, str]:
+    """Return the violated and inconclusive verdicts of a compliance.json, by requirement."""
+    return {row["id"]: row["verdict"] for row in report["requirements"] if row["verdict"] in FAILED}
 
 
 def describe_host() -> dict[str, Any]:
@@ -423,24 +376,12 @@ def describe_host() -> dict[str, Any]:
 
 
 def as_data(bench: Bench, host: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the content of `bench.json`. A `ratio` is the working tree's median divided by the baseline's."""
-    metrics = {}
-    for key, samples in bench.after.items():
-        value = median(samples)
-        row: dict[str, Any] = {"median": _rounded(value), "samples": [_rounded(sample) for sample in samples]}
-        if before := bench.before.get(key):
-            row["baseline"] = bench.commit
-            row["baseline_median"] = _rounded(median(before))
-            row["baseline_samples"] = [_rounded(sample) for sample in before]
-            if median(before):
-                row["ratio"] = round(value / median(before), 2)
-        metrics[key] = row
-    return {
-        "profile": bench.profile,
-        "machine": host,
-        "metrics": metrics,
-        "verdict_changes": bench.verdict_changes,
+    """Return the content of `bench.json`."""
+    metrics = {
+        key: {"median": _rounded(median(samples)), "samples": [_rounded(sample) for sample in samples]}
+        for key, samples in bench.samples.items()
     }
+    return {"profile": bench.profile, "machine": host, "metrics": metrics, "failed": bench.failed}
 
 
 def with_earlier_results(data: dict[str, Any], path: Path) -> dict[str, Any]:
@@ -453,27 +394,22 @@ def with_earlier_results(data: dict[str, Any], path: Path) -> dict[str, Any]:
     rows = {key: origin | row for key, row in earlier["metrics"].items()} | data["metrics"]
     of_suites = data if {"suites_s", "mesh20_s", "mesh40_s"} & data["metrics"].keys() else earlier
     metrics = {key: rows[key] for key in METRICS if key in rows}
-    return data | {"metrics": metrics, "verdict_changes": of_suites["verdict_changes"]}
+    return data | {"metrics": metrics, "failed": of_suites["failed"]}
 
 
 def as_markdown(data: Mapping[str, Any]) -> str:
     """Render `bench.md` from the content of `bench.json`."""
     host = ", ".join(f"{name} {value}" for name, value in data["machine"].items())
-    columns = {"median": "Median", "samples": "Samples"}
-    if any("baseline" in row for row in data["metrics"].values()):
-        columns |= {"baseline": "Baseline", "baseline_samples": "Its samples", "ratio": "Ratio"}
     lines = [
         f"# Benchmarks\n\nProfile: {data['profile']}. Machine: {host}.\n",
-        f"| Metric | Description | {' | '.join(columns.values())} |",
-        "| --- " * (2 + len(columns)) + "|",
+        "| Metric | Description | Median | Samples |",
+        "| --- | --- | --- | --- |",
     ]
     for key, row in data["metrics"].items():
         origin = f" (earlier run: {row['earlier_run']})" if "earlier_run" in row else ""
-        cells = (str(row.get(column, "-")).strip("[]") for column in columns)
-        lines.append(f"| {key} | {METRICS[key]}{origin} | {' | '.join(cells)} |")
-    if verdicts := data["verdict_changes"].items():
-        changes = (f"{name} ({new})" if old == new else f"{name} ({old}, now {new})" for name, (old, new) in verdicts)
-        lines.append(f"\nVerdicts that failed or differ from the baseline: {'; '.join(changes)}.")
+        lines.append(f"| {key} | {METRICS[key]}{origin} | {row['median']} | {', '.join(map(str, row['samples']))} |")
+    if failed := [f"{name} ({verdict})" for name, verdict in data["failed"].items()]:
+        lines.append(f"\nRequirements that failed: {', '.join(failed)}.")
     return "\n".join(lines) + "\n"
 
 
@@ -503,28 +439,27 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--lab", default="", metavar="NAME", help="use this running lab, of PROFILE and with a database"
     )
-    parser.add_argument("--baseline", default="", metavar="COMMIT", help="also measure this commit or checkout")
     options = parser.parse_args(arguments)
     # Clean up on SIGTERM as on Ctrl-C.
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
-    bench, complete = Bench(options.profile, baseline=options.baseline, lab=options.lab, runs=options.runs), True
+    bench, complete = Bench(options.profile, lab=options.lab, runs=options.runs), True
     for name in options.only:
         calls = 1 if name in SHARED_SETUP else options.runs
         try:
             for run in range(1, calls + 1):
                 print(f"{name}: run {run} of {calls}", file=sys.stderr)
-                for samples, sample in BENCHMARKS[name](bench):
+                for sample in BENCHMARKS[name](bench):
                     for key, value in sample.items():
-                        samples.setdefault(key, []).append(value)
+                        bench.samples.setdefault(key, []).append(value)
         except BenchError as error:
             complete = False
             print(f"{name}: not measured: {error}", file=sys.stderr)
         except KeyboardInterrupt:
             return 130
-    data = with_earlier_results(as_data(bench, describe_host()), CURRENT.root / "reports" / "bench.json")
+    data = with_earlier_results(as_data(bench, describe_host()), ROOT / "reports" / "bench.json")
     report = as_markdown(data)
-    (CURRENT.root / "reports" / "bench.json").write_text(json.dumps(data, indent=2) + "\n")
-    (CURRENT.root / "reports" / "bench.md").write_text(report)
+    (ROOT / "reports" / "bench.json").write_text(json.dumps(data, indent=2) + "\n")
+    (ROOT / "reports" / "bench.md").write_text(report)
     print(report, end="")
     return 0 if complete else 1
 

@@ -2,20 +2,20 @@
 
 import json
 import re
+import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
-from statistics import median
 from typing import Any
 
 from meshproof.lab.admin import FaultError, LabAdmin, RunningLabAdmin, node_location, wait_for
 from meshproof.lab.topology import LabNode
 from meshproof.model.layer import Layer
-from tests.trials.bench_checkout import BenchError, Checkout
+from tests.trials.bench_commands import BenchError, run_command
 from tests.trials.default_access import DefaultAccess, default_access
 from tests.trials.faults.model import Fault, PlantedFault
 from tests.trials.faults.steps.node import DeviceDown, drop_on_node, hang_process, node_is_not_ready
@@ -30,17 +30,16 @@ KUBELET_PORT = 10250
 _WITH_TIMES = '{ echo; "$@" 2>&1; } | while IFS= read -r line; do echo "$(date +%s.%N) $line"; done'
 
 
-def measure_down(trees: Sequence[Checkout], lab: str, runs: int) -> Iterator[tuple[Checkout, dict[str, float]]]:
-    """Time `runs` runs of each source tree on the healthy lab and during each failure of a worker node.
+def measure_down(lab: str, runs: int) -> Iterator[dict[str, float]]:
+    """Time `runs` runs on the healthy lab, during each failure of a worker node, and with a region powered off.
 
-    Yield (tree, seconds by metric name) for each run. A closed kubelet port or a hung kubelet lasts for all its runs,
-    whereas the worker is unplugged anew just before each run. The last of `trees` is the working tree, and is the only
-    one that also runs with a region powered off.
+    Yield the seconds by metric name for each run. A closed kubelet port or a hung kubelet lasts for all its runs,
+    whereas the worker is unplugged anew just before each run.
 
     Raises:
         BenchError: a run had another exit code than expected, or the lab could not be changed.
     """
-    admin, current = RunningLabAdmin(lab), trees[-1]
+    admin = RunningLabAdmin(lab)
     region = admin.topology.regions[0]
     node = region.nodes[-1]
     cause = re.compile(rf"^(\S+) .*{node.name}.* not Ready", re.M)
@@ -52,49 +51,30 @@ def measure_down(trees: Sequence[Checkout], lab: str, runs: int) -> Iterator[tup
             default_access(admin, Path(scratch)) as access,
         ):
 
-            def run(tree: Checkout, exit_code: int) -> tuple[float, float]:
-                # A baseline may have misjudged a failure. Only a run that has not got that far has no valid time.
-                exit_codes = {exit_code} if tree is current or not exit_code else {1, 11}
-                return _run(tree, access, Path(tempfile.mkdtemp(dir=scratch)), exit_codes=exit_codes, cause=cause)
+            def run(exit_code: int) -> tuple[float, float]:
+                return _run(access, Path(tempfile.mkdtemp(dir=scratch)), exit_code=exit_code, cause=cause)
 
-            for tree in list(trees) * runs:
-                yield tree, {"down_healthy_s": run(tree, 0)[0]}
+            for _ in range(runs):
+                yield {"down_healthy_s": run(0)[0]}
             closed_port = drop_on_node(node, f"tcp dport {KUBELET_PORT}", "input")
             with _planted(down("closed-port", "a kubelet's port is dropped", steps=(closed_port,)), admin):
-                for tree in list(trees) * runs:
-                    yield tree, {"down_port_s": run(tree, 11)[0]}
-            for tree in list(trees) * runs:
+                for _ in range(runs):
+                    yield {"down_port_s": run(11)[0]}
+            for _ in range(runs):
                 no_link = DeviceDown(node_location(node), "eth0")
                 with _planted(down("unplugged", "a worker is unplugged", steps=(no_link,)), admin):
-                    seconds = run(tree, 1)[0]
-                yield tree, {"down_unplugged_s": seconds}
+                    seconds = run(1)[0]
+                yield {"down_unplugged_s": seconds}
             with _planted(down("hung-kubelet", "a kubelet hangs", steps=steps, confirm=node_is_not_ready(node)), admin):
-                for tree in list(trees) * runs:
+                for _ in range(runs):
                     _reset_transition_time(admin, node)
-                    seconds, first = run(tree, 1)
-                    yield tree, {"down_kubelet_s": seconds, "down_kubelet_first_s": first}
+                    seconds, first = run(1)
+                    yield {"down_kubelet_s": seconds, "down_kubelet_first_s": first}
             with _planted(down("lost-region", "a region is powered off", steps=(PowerOff(region),)), admin):
                 for _ in range(runs):
-                    yield current, {"down_region_s": run(current, 1)[0]}
+                    yield {"down_region_s": run(1)[0]}
     except (FaultError, ValueError) as error:
         raise BenchError(str(error)) from error
-
-
-def down_ratios(before: dict[str, list[float]], after: dict[str, list[float]]) -> dict[str, float]:
-    """Return ratios of median run times by metric name, of the working tree (`after`) to the baseline (`before`).
-
-    Both hold samples of `measure_down`; `before` is empty without a baseline. "down_region_growth" instead compares
-    the working tree's runs with a region down to its runs on the healthy lab.
-    """
-    pairs = {
-        "down_healthy_share": (after["down_healthy_s"], before.get("down_healthy_s")),
-        "down_port_share": (after["down_port_s"], before.get("down_port_s")),
-        "down_unplugged_share": (after["down_unplugged_s"], before.get("down_unplugged_s")),
-        "down_kubelet_share": (after["down_kubelet_s"], before.get("down_kubelet_s")),
-        "down_kubelet_first_share": (after["down_kubelet_first_s"], before.get("down_kubelet_s")),
-        "down_region_growth": (after["down_region_s"], after["down_healthy_s"]),
-    }
-    return {name: median(samples) / median(base) for name, (samples, base) in pairs.items() if base}
 
 
 @dataclass(frozen=True)
@@ -147,22 +127,15 @@ def _planted(fault: Fault, admin: RunningLabAdmin) -> Iterator[None]:
     await_database(admin)
 
 
-def _run(
-    checkout: Checkout,
-    access: DefaultAccess,
-    reports: Path,
-    *,
-    exit_codes: set[int],
-    cause: re.Pattern[str],
-) -> tuple[float, float]:
+def _run(access: DefaultAccess, reports: Path, *, exit_code: int, cause: re.Pattern[str]) -> tuple[float, float]:
     """Time `meshproof run`; return (total seconds, seconds until its output first matched `cause`).
 
-    Without a match, both are the total. Raises BenchError unless the run's exit code is in `exit_codes`.
+    Without a match, both are the total. Raises BenchError unless the run's exit code is `exit_code`.
     """
-    command = (checkout.python, "-m", "meshproof", "run", str(access.environment), "--reports", str(reports))
-    timing = checkout.run("sh", "-c", _WITH_TIMES, "sh", "env", f"KUBECONFIG={access.kubeconfig}", *command)
+    command = (sys.executable, "-m", "meshproof", "run", str(access.environment), "--reports", str(reports))
+    timing = run_command("sh", "-c", _WITH_TIMES, "sh", "env", f"KUBECONFIG={access.kubeconfig}", *command)
     report = reports / "latest/compliance.json"
-    if not report.exists() or json.loads(report.read_text())["run"]["exit"] not in exit_codes:
-        raise BenchError(f"a run in {checkout.root} did not exit with {sorted(exit_codes)}:\n{timing.output[-4000:]}")
+    if not report.exists() or json.loads(report.read_text())["run"]["exit"] != exit_code:
+        raise BenchError(f"a run did not exit with {exit_code}:\n{timing.output[-4000:]}")
     start, first = float(timing.output.split()[0]), cause.search(timing.output)
     return timing.wall_s, float(first[1]) - start if first else timing.wall_s

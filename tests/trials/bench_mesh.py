@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.trials.bench_checkout import CURRENT, GATE_EXIT_CODES, WITH_PEAK, BenchError, Checkout, Timing
+from tests.paths import ROOT
+from tests.trials.bench_commands import GATE_EXIT_CODES, WITH_PEAK, BenchError, Timing, run_command
 from tests.trials.large_mesh import network, servers
 from tests.trials.large_mesh.kubelet import EXEC_LOG, FIRST_HOST
 from tests.trials.large_mesh.objects import REGIONS
@@ -47,11 +48,6 @@ class MeshRun:
     execs: Counter[str]
 
     @property
-    def verdicts(self) -> dict[str, str]:
-        """The verdict of each requirement, by id."""
-        return {row["id"]: row["verdict"] for row in self.report["requirements"]}
-
-    @property
     def causes(self) -> list[dict[str, Any]]:
         """The root causes."""
         return [cause for cause in (self.report["root_cause"], *self.report["other_causes"]) if cause]
@@ -78,38 +74,38 @@ class LargeMesh:
     folder: Path
     pid: int
 
-    def command(self, *argv: str, tree: Checkout = CURRENT, accept: Sequence[int] = (0,)) -> Timing:
-        """Run a command on the router. Raises as `Checkout.run`."""
-        return tree.run("nsenter", f"--target={self.pid}", "--net", *argv, accept=accept)
+    def command(self, *argv: str, accept: Sequence[int] = (0,)) -> Timing:
+        """Run a command on the router. Raises as `run_command`."""
+        return run_command("nsenter", f"--target={self.pid}", "--net", *argv, accept=accept)
 
-    def meshproof(self, tree: Checkout, kubeconfig: str, *arguments: str, accept: Sequence[int] = (0,)) -> Timing:
-        """Run a source tree's `meshproof` command on the router, with the named kubeconfig of the mesh's folder."""
-        program = "env", f"KUBECONFIG={self.folder / kubeconfig}", tree.python, "-c", WITH_PEAK, "-m", "meshproof"
-        return self.command(*program, *arguments, tree=tree, accept=accept)
+    def meshproof(self, kubeconfig: str, *arguments: str, accept: Sequence[int] = (0,)) -> Timing:
+        """Run `meshproof` on the router, with the named kubeconfig of the mesh's folder."""
+        program = "env", f"KUBECONFIG={self.folder / kubeconfig}", sys.executable, "-c", WITH_PEAK, "-m", "meshproof"
+        return self.command(*program, *arguments, accept=accept)
 
-    def init(self, tree: Checkout) -> Timing:
-        """Run a source tree's `meshproof init` to write the mesh's environment file, and return its timing."""
+    def init(self) -> Timing:
+        """Run `meshproof init` to write the mesh's environment file, and return its timing."""
         self._environment.unlink(missing_ok=True)
         contexts = (f"--context={region.name}" for region in REGIONS)
-        return self.meshproof(tree, servers.KUBECONFIG, "init", *contexts, "-o", str(self._environment))
+        return self.meshproof(servers.KUBECONFIG, "init", *contexts, "-o", str(self._environment))
 
-    def prepare(self, tree: Checkout) -> None:
-        """Write the environment file with a source tree's `init`, and create the verifier's roles and kubeconfig."""
-        self.init(tree)
+    def prepare(self) -> None:
+        """Write the environment file with `init`, and create the verifier's roles and kubeconfig."""
+        self.init()
         verifier, environment = self.folder / "verifier.kubeconfig", str(self._environment)
         verifier.unlink(missing_ok=True)
-        self.meshproof(tree, servers.KUBECONFIG, "rbac", environment, "--apply")
-        self.meshproof(tree, servers.KUBECONFIG, "kubeconfig", environment, "-o", str(verifier))
+        self.meshproof(servers.KUBECONFIG, "rbac", environment, "--apply")
+        self.meshproof(servers.KUBECONFIG, "kubeconfig", environment, "-o", str(verifier))
 
-    def run(self, tree: Checkout) -> MeshRun:
+    def run(self) -> MeshRun:
         """Run all checks, after `prepare`. Raises BenchError if there is no report."""
         reports, execs = Path(tempfile.mkdtemp(prefix="reports-", dir=self.folder)), self.folder / EXEC_LOG
         execs.write_text("")
         arguments = "run", str(self._environment), "--reports", str(reports)
-        timing = self.meshproof(tree, "verifier.kubeconfig", *arguments, accept=GATE_EXIT_CODES)
+        timing = self.meshproof("verifier.kubeconfig", *arguments, accept=GATE_EXIT_CODES)
         report = reports / "latest/compliance.json"
         if not report.exists():
-            raise BenchError(f"the run in {tree.root} wrote no report:\n{timing.output[-2000:]}")
+            raise BenchError(f"the run wrote no report:\n{timing.output[-2000:]}")
         return MeshRun(timing, json.loads(report.read_text()), Counter(execs.read_text().split()))
 
     @contextmanager
@@ -135,7 +131,7 @@ class LargeMesh:
 @contextmanager
 def large_mesh(nodes: int) -> Iterator[LargeMesh]:
     """Start a mesh with that many nodes in each of three regions. Raises BenchError if it does not start."""
-    argv = [*_UNSHARE, "env", f"PYTHONPATH={CURRENT.root}", sys.executable, "-m", servers.__name__, str(nodes)]
+    argv = [*_UNSHARE, "env", f"PYTHONPATH={ROOT}", sys.executable, "-m", servers.__name__, str(nodes)]
     with (
         tempfile.TemporaryDirectory(prefix="meshproof-bench-") as folder,
         Path(folder, "servers.log").open("w+") as log,
@@ -157,7 +153,7 @@ def measure_faults(mesh: LargeMesh) -> Sample:
     sample, node = {}, _REGION.node_name(_NODE)
     for name in FAULTS:
         with mesh.fault(name):
-            run = mesh.run(CURRENT)
+            run = mesh.run()
         places = [cause["where"] for cause in run.causes]
         if run.report["run"]["exit"] != 1 or len(places) != 1 or not all(node in place for place in places[0]):
             raise BenchError(f"the {name} node {node} is not the only cause:\n{run.timing.output[-5000:]}")

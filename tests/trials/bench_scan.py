@@ -18,7 +18,7 @@ from meshproof.probes.observers.policy.ingress_scan import LOCAL_TIMEOUT_S
 from meshproof.probes.observers.policy.port_scan import MAX_PORT, RATE
 from meshproof.probes.runtime import agent_bundle, ops
 from meshproof.probes.runtime.agent_client import read_result
-from tests.trials.bench_checkout import CURRENT, Timing
+from tests.trials.bench_commands import Timing, run_command
 
 ADDRESS, OPEN_PORTS = "192.0.2.2", [8080, 26257, 41234]
 
@@ -40,7 +40,7 @@ def _scan_with_agent() -> tuple[Timing, list[int]]:
     request = json.dumps({"deadline": 600, "operations": [operation]}).encode()
     with tempfile.NamedTemporaryFile(buffering=0) as stdin:
         stdin.write(agent_bundle.agent_program() + agent_bundle.framed(request))
-        timing = CURRENT.run("sh", "-c", 'exec "$@" <"$0"', stdin.name, sys.executable, *agent_bundle.COMMAND[1:])
+        timing = run_command("sh", "-c", 'exec "$@" <"$0"', stdin.name, sys.executable, *agent_bundle.COMMAND[1:])
     (response,) = read_result("agent", ExecResult(0, timing.output.encode(), b""))["operations"]
     return timing, ops.port_scan.result(response)["accepted"]
 
@@ -48,7 +48,7 @@ def _scan_with_agent() -> tuple[Timing, list[int]]:
 def _scan_with_nmap() -> tuple[Timing, list[int]]:
     # nmap's CPU time grows with the attempts in flight, so a short timeout is in its favour.
     options = f"-sT -n -Pn -p- --max-retries 0 --min-rate {RATE} --max-rate {RATE} --max-rtt-timeout 100ms"
-    timing = CURRENT.run("nmap", *options.split(), "--initial-rtt-timeout", "100ms", ADDRESS)
+    timing = run_command("nmap", *options.split(), "--initial-rtt-timeout", "100ms", ADDRESS)
     return timing, [int(port) for port in re.findall(r"(\d+)/tcp +open", timing.output)]
 
 

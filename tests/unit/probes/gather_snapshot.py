@@ -1,13 +1,13 @@
-"""Gather the inventory and the policies from a double of the API. `make bench` runs this file in both trees.
+"""Gather the inventory and the policies from a double of the API, for `make bench`.
 
-python gather_snapshot.py RECORDING KUBECONFIG
+python -m tests.unit.probes.gather_snapshot RECORDING KUBECONFIG
 """
 
 import sys
 from dataclasses import replace
 from pathlib import Path
 
-import meshproof
+from meshproof import Clusters
 from meshproof.concurrency import map_concurrently
 from meshproof.model.fleet import Fleet
 from meshproof.probes.observers.observer import families
@@ -19,8 +19,7 @@ def gather(recording, kubeconfig):
     """Return both families as JSON."""
     fleet = from_json(Fleet, Path(recording, "fleet.json").read_bytes())
     handles = tuple(replace(cluster, kubeconfig=str(kubeconfig), context="double") for cluster in fleet.clusters)
-    connect = getattr(meshproof, "Clusters", None) or meshproof.Mesh  # its name in the baseline
-    clusters = connect(replace(fleet, clusters=handles), "bench")
+    clusters = Clusters(replace(fleet, clusters=handles), "bench")
     probes = ProbeSet("bench", fleet.probe_namespace, "", ())
     observers = families()
     try:

@@ -1,6 +1,6 @@
 """A pytest plugin that counts a run's API requests and probes, and writes them as JSON beside this file.
 
-`make bench` loads a copy of it into each tree that it measures, so that all are counted in the same way.
+`make bench` loads a copy of it from a temporary folder.
 """
 
 import json

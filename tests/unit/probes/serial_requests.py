@@ -3,8 +3,7 @@
 python -m tests.unit.probes.serial_requests NODES_PER_REGION
 
 The real observers run against a double of the agents. It holds all requests until the runner has nothing else to do,
-and then answers them together. Waiting for a rate limit is no request, and takes no time here. `make bench` also runs
-this file in earlier trees.
+and then answers them together. Waiting for a rate limit is no request, and takes no time here.
 """
 
 import json

@@ -1,61 +1,51 @@
-"""Tests for the benchmark's ratios, relay, baseline export and usage errors."""
+"""Tests for the benchmark's report, relay and usage errors."""
 
 import asyncio
+import json
 import socket
-from contextlib import closing
+from contextlib import closing, nullcontext
 from datetime import timedelta
 from pathlib import Path
 from pkgutil import resolve_name
+from unittest.mock import Mock
 
 import pytest
 
+from tests.paths import ROOT
 from tests.trials import bench
-from tests.trials.bench_checkout import BenchError, count_pod_creations, export_baseline
-from tests.trials.bench_down import down_ratios
+from tests.trials.bench_commands import count_pod_creations
 from tests.trials.bench_relay import start_relay
 from tests.unit.probes.request_counter import WRAPPERS
 
 
-def test_ratio_is_below_one_for_an_improvement() -> None:
-    results = bench.Bench(
-        "aws-calico",
-        before={"suites_s": [30.0, 50.0, 36.0], "events_exit": [0]},
-        after={"suites_s": [12.0], "kubeadm_up_s": [91.0], "events_exit": [0]},
-    )
-    metrics = bench.as_data(results, {})["metrics"]
-    assert {key: row["ratio"] for key, row in metrics.items() if "ratio" in row} == {"suites_s": 0.33}
+def test_report_has_the_median_and_the_samples() -> None:
+    results = bench.Bench("aws-calico", {"init_cpu_s": [5, 6]})
+    assert bench.as_markdown(bench.as_data(results, {})).endswith("| init_cpu_s | its CPU time | 5.5 | 5, 6 |\n")
 
 
-def test_nothing_is_compared_without_a_baseline(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bench.Checkout, "run", lambda *_: bench.Timing("", 7, 0, 0))
-    results = bench.Bench("aws-calico", after={"test_s": [5, 6]})
-    assert list(results.make("test")) == [(results.after, {"test_s": 7})]
-    assert bench.as_markdown(bench.as_data(results, {})).endswith("| test_s | `make test` | 5.5 | 5, 6 |\n")
+def test_report_names_failed_requirements() -> None:
+    verdicts = {"A": "met", "B": "violated", "C": "not-tested", "D": "inconclusive"}
+    failed = bench.failed_verdicts({"requirements": [{"id": name, "verdict": verdicts[name]} for name in verdicts]})
+    report = bench.as_markdown(bench.as_data(bench.Bench("aws-calico", {"suites_s": [1.0]}, failed), {}))
+    assert report.endswith("failed: B (violated), D (inconclusive).\n")
 
 
-def test_runs_with_something_down_are_compared_by_their_medians() -> None:
-    before = {"down_healthy_s": [100.0], "down_kubelet_s": [300.0, 400.0, 900.0]}
-    before |= {"down_port_s": [200.0], "down_unplugged_s": [150.0]}
-    after = {
-        "down_port_s": [60.0],
-        "down_unplugged_s": [75.0],
-        "down_healthy_s": [80.0],
-        "down_kubelet_s": [100.0],
-        "down_kubelet_first_s": [4.0],
-        "down_region_s": [96.0],
-    }
-    ratios = down_ratios(before, after)
-    assert list(ratios.values()) == [0.8, 0.3, 0.5, 0.25, 0.01, 1.2]
-    assert ratios.keys() | after.keys() <= bench.METRICS.keys()
-    assert down_ratios({}, after) == {"down_region_growth": 1.2}
+def test_a_run_keeps_the_stored_results_and_compares_medians(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    stored, written = ROOT / "reports/bench.json", tmp_path / "reports/bench.json"
+    written.parent.mkdir()
+    stored.copy(written)
+    samples = [{"down_healthy_s": 80}, *({"down_region_s": seconds} for seconds in (90, 96, 300))]
+    monkeypatch.setattr(bench, "ROOT", tmp_path)
+    monkeypatch.setattr(bench, "describe_host", lambda: {"cpu": "test"})
+    monkeypatch.setattr(bench, "signal", Mock())
+    monkeypatch.setattr(bench.Bench, "_lab", lambda _: nullcontext(("lab", None)))
+    monkeypatch.setattr(bench.bench_down, "measure_down", lambda *_: samples)
 
+    assert bench.main(["--only", "down"]) == 0
 
-def test_report_names_changed_verdicts() -> None:
-    changes = bench.changed_verdicts(
-        {"A": "met", "B": "met", "C": "met"}, {"A": "met", "B": "violated", "D": "met", "E": "violated"}
-    )
-    report = bench.as_markdown(bench.as_data(bench.Bench("aws-calico", {}, {"suites_s": [1.0]}, changes), {}))
-    assert report.endswith("baseline: B (met, now violated); C (met, now absent); E (absent, now violated).\n")
+    metrics = json.loads(written.read_text())["metrics"]
+    assert metrics["down_region_growth"] == {"median": 1.2, "samples": [1.2]}
+    assert metrics.keys() >= json.loads(stored.read_text())["metrics"].keys()
 
 
 @pytest.mark.parametrize(
@@ -73,13 +63,6 @@ def test_only_created_pods_are_counted(other: dict[str, str]) -> None:
 @pytest.mark.parametrize("name", WRAPPERS)
 def test_counted_functions_exist(name: str) -> None:
     assert callable(resolve_name(name))
-
-
-def test_missing_baseline_is_explained(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("MESHPROOF_CACHE", str(tmp_path))
-    with pytest.raises(BenchError, match=r"1111111 is not in .* --unshallow"):
-        export_baseline("1" * 40)
-    assert not list(tmp_path.iterdir())
 
 
 def test_relay_forwards_both_directions_and_end_of_stream() -> None:

@@ -1,4 +1,4 @@
-"""Print, as JSON, what it costs to observe a large and a busy CockroachDB. `make bench` runs this in both trees."""
+"""Print, as JSON, what it costs to observe a large and a busy CockroachDB, for `make bench`."""
 
 import json
 import random
