@@ -164,7 +164,6 @@ def _busy_seconds() -> float:
 
 
 def _interrupt(process: subprocess.Popen[str]) -> None:
-    """Send SIGINT to a running process, and kill it if it does not exit in time."""
     if process.poll() is None:
         process.send_signal(signal.SIGINT)
         try:

@@ -321,10 +321,7 @@ class TrialLab:
         return SuiteRun(folder, json.loads((folder / "compliance.json").read_text()), self._topology.plan.waivers)
 
     def _run_pytest(self, arguments: Sequence[str], output: Path) -> int:
-        """Run pytest with `arguments`, write its output to the file `output`, and return its exit code.
-
-        No process or temporary file of the run outlasts the call, however it ends.
-        """
+        """Return the exit code. No process or temporary file of the run outlasts the call, however it ends."""
         token = {"KUBECONFIG": str(self.access.kubeconfig)} if self.access else {}
         with output.open("wb") as log, tempfile.TemporaryDirectory(dir=self._reports) as temporary:
             process = subprocess.Popen(
@@ -693,7 +690,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _select_faults(options: argparse.Namespace) -> Faults:
-    """Return the selected faults of the running lab or of the profiles. Raises ValueError for an unknown name."""
+    """Raises ValueError for an unknown name."""
     if options.setup:
         selected = [(lab.profile, fault) for lab in _labs(options) for fault in missing_steps(lab)]
     elif options.lab:

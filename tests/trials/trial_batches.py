@@ -99,10 +99,7 @@ def _affects(fault: Fault, other: Fault) -> bool:
 
 
 def _restarts_with_secret_of(fault: Fault, other: Fault) -> bool:
-    """Return whether `fault` restarts a database member while `other` edits a Secret.
-
-    The restarted member would load the edited certificates and keep them.
-    """
+    """The restarted database member would load the certificates that `other` edits, and keep them."""
     restarts_member = any(isinstance(step, ReconfigureMember | TagStandbys) for step in fault.steps)
     return restarts_member and any(isinstance(step, EditSecret) for step in other.steps)
 
@@ -113,7 +110,7 @@ def _needs_own_run(fault: Fault) -> bool:
 
 
 def _filtered_locations(fault: Fault) -> set[str]:
-    """Return the locations at which a fault loads nftables rules. Each has only one table for faults."""
+    """Each location has only one nftables table for faults."""
     return {step.location for step in fault.steps if isinstance(step, NftFilter)}
 
 

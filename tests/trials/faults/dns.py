@@ -138,7 +138,6 @@ def _pod_fqdn(region: LabRegion) -> str:
 
 
 def _in_block(region: LabRegion, pattern: str, replacement: str) -> CorefileEdit:
-    """Return a Corefile edit that replaces the regular expression `pattern` in the server block of a region's zone."""
     block = re.compile(rf"^{re.escape(_zone(region))}:53 {{.*?^}}\n", re.MULTILINE | re.DOTALL)
     return lambda text: block.sub(lambda match: re.sub(pattern, replacement, match[0]), text)
 
@@ -181,10 +180,7 @@ else:
 
 
 def _query_returns(source: LabRegion, name: str, predicate: Callable[[str], bool], *, tcp: bool = False) -> Confirm:
-    """Return a condition that `predicate` accepts the result of an A query for `name` from a pod in region `source`.
-
-    `predicate` is given "RCODE ANCOUNT" (the response code and the number of answers) or "no response".
-    """
+    """`predicate` is given "RCODE ANCOUNT" of an A query from a pod in `source`, or "no response"."""
     argv = python(_QUERY_SCRIPT, str(source.plan.dns_address), name, "tcp" if tcp else "udp")
     return lambda admin: predicate(admin.run(f"{source.name}/cockroachdb-0", argv).out.strip())
 

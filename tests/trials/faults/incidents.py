@@ -261,7 +261,6 @@ def unready_by_network(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _of_nodes(region: LabRegion) -> Iterator[Fault]:
-    """Yield faults that power off a region, block its API server, or break its last node's kubelet or CNI plugin."""
     worker = region.nodes[-1]
     yield _fault("region-off", NODES, (PowerOff(region),), (region.name, "lost"), has_failed_over(region.name))
     for name, refuse in (("api-server-silent", False), ("api-server-refuses", True)):

@@ -218,7 +218,7 @@ def _with_pods(region: Region, owner: KubeObject, places: Iterable[tuple[int, st
 
 
 def _managed_fields(value: object) -> KubeObject:
-    """Return the `managedFields` tree of a value. Such trees make up much of a real pod's size."""
+    """Such trees make up much of a real pod's size."""
     if isinstance(value, dict):
         return {f"f:{key}": _managed_fields(child) for key, child in value.items()}
     items = value if isinstance(value, list) else []

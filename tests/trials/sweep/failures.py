@@ -21,8 +21,6 @@ REPEAT = "error-on-repeat"
 
 
 def _truncate(keep: Callable[[Any], Any], exit_code: int | None = None) -> Failure:
-    """Return a failure mode that cuts a response's body or stdout with `keep`, and sets `exit_code` if given."""
-
     def truncate(response: Any) -> Any:
         if isinstance(response, ExecResult):
             return replace(response, stdout=keep(response.stdout), exit_code=exit_code or response.exit_code)
@@ -36,7 +34,6 @@ def _half(data: Any) -> Any:
 
 
 def _operations_fail(response: Any) -> Any:
-    """Return the agent's response with each operation's result replaced by an error, as after an OSError."""
     if isinstance(response, Exception) or response.exit_code:
         return response
     result = read_result("", response)
@@ -56,7 +53,6 @@ def _command_fails(name: str, response: Any) -> Any:
 
 
 def _stream_breaks(stream: Any) -> Any:
-    """Return the exec stream, patched to raise ExecFailed after ten frames."""
     receive, remaining = stream.receive, iter(range(10))
 
     def limited(deadline: float) -> Any:

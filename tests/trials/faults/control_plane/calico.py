@@ -122,7 +122,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _federation_faults(region: LabRegion, remote: LabRegion) -> Iterator[Fault]:
-    """Yield faults in the credentials, permissions and configuration with which `region` reads the API of `remote`."""
     untrusted = b64encode(untrusted_ca_pem()).decode()
     for name, requirement, entry, key, value, description in (
         ("token-revoked", "MESH-CP-002", "user", "token", "revoked", "a revoked token"),
@@ -165,10 +164,7 @@ def _bind_admin(region: LabRegion, name: str, subject: Mapping[str, str]) -> Cre
 
 
 def _edit_kubeconfig(region: LabRegion, remote: LabRegion, entry: str, key: str, value: str | None) -> EditSecret:
-    """Return a step that edits the kubeconfig with which `region` accesses the cluster of `remote`.
-
-    It sets `key` in the kubeconfig's `entry`, "user" or "cluster", to `value`. None removes the key.
-    """
+    """`entry` is "user" or "cluster". A `value` of None removes the key."""
 
     def change(values: SecretData, _admin: LabAdmin) -> SecretData:
         document = json.loads(values["kubeconfig"])

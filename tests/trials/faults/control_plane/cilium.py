@@ -148,7 +148,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _access_faults(region: LabRegion, remote: LabRegion) -> Iterator[Fault]:
-    """Yield faults in the certificates and settings with which `region` reads the Cluster Mesh etcd of `remote`."""
     cluster, settings = str(remote.plan.cluster_name), f"{_SECRETS}/{CLUSTERMESH_SECRET}"
 
     def use_admin(values: SecretData, admin: LabAdmin) -> SecretData:
@@ -217,15 +216,13 @@ def _access_faults(region: LabRegion, remote: LabRegion) -> Iterator[Fault]:
 
 
 def _dns_service(*, is_global: bool) -> KubeObject:
-    """Build a Service that selects the DNS pods, which every cluster has; `is_global` makes it a Cilium global one."""
+    """Every cluster has DNS pods for a Service to select."""
     metadata = {"name": "partly-global", "annotations": {"service.cilium.io/global": "true"} if is_global else {}}
     spec = {"selector": {"k8s-app": "kube-dns"}, "ports": [{"port": 53}]}
     return {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}
 
 
 def _replace_certificate(region: LabRegion, secret: str, name: str) -> EditSecret:
-    """Return a step that puts a certificate for `name`, signed by an untrusted CA, in a TLS Secret."""
-
     def change(*_: object) -> SecretData:
         return dict(zip(("tls.crt", "tls.key"), untrusted_certificate([name]), strict=True))
 

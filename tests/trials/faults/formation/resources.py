@@ -84,10 +84,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _change_image(stateful_set: dict[str, Any]) -> dict[str, Any]:
-    """Return a patch that changes the image in a StatefulSet's pod template, and prevents a rollout.
-
-    New pods could not start, because no node has the new image.
-    """
+    """The patch also prevents a rollout: new pods could not start, because no node has the new image."""
     container = stateful_set["spec"]["template"]["spec"]["containers"][0]
     changed = container | {"image": f"{container['image']}-rc.1"}
     return {"spec": {**NO_ROLLOUT, "template": {"spec": {"containers": [changed]}}}}

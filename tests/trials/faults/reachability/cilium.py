@@ -45,5 +45,5 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _dnat(match: str, target: object) -> str:
-    """Return an nftables chain that DNATs the packets that satisfy `match` to `target`, before kube-proxy's rules."""
+    """The chain runs before kube-proxy's rules."""
     return chain("prerouting", f"{match} dnat ip to {target}", kind="nat", priority=-110)

@@ -100,7 +100,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _rtt_exceeds(source: LabNode, target: LabNode, milliseconds: float) -> Confirm:
-    """Return a condition that a ping through the tunnel from `source` to `target` takes over `milliseconds`."""
     ping = ("ping", "-c", "1", "-W", "1", "-I", str(source.tunnel_address), str(target.tunnel_address))
 
     def confirm(admin: LabAdmin) -> bool:

@@ -308,10 +308,7 @@ def _pools(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _convergence(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the route convergence faults, which show when an IPAM block is added or a node is drained or restarted.
-
-    The checks drain and restart the last node of the first region, so the faults concern that node.
-    """
+    """The checks drain and restart the last node of the first region, so the faults concern that node."""
     region, remote = lab.regions[0], lab.regions[1].nodes[-1]
     node, blocks = region.nodes[-1], ", ".join(str(node.block) for node in region.nodes)
     only_known = f"if net ~ {region.plan.pod_cidr} && !(net ~ [ {blocks} ]) then reject;"

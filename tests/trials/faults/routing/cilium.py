@@ -227,10 +227,7 @@ def _tunnels(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _convergence(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the route convergence faults, which show when a node is drained, a pod deleted or an agent restarted.
-
-    The checks drain and restart the last node of the first region, so the faults concern that node.
-    """
+    """The checks drain and restart the last node of the first region, so the faults concern that node."""
     first, second, third = lab.regions
     node = first.nodes[-1]
     yield Fault(

@@ -97,21 +97,13 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _close_kvstore(lab: LabTopology, region: LabRegion) -> Step:
-    """Return a step that blocks the port of a region's Cluster Mesh etcd for the other regions.
-
-    The step also restarts etcd, to end existing connections.
-    """
+    """The step also restarts etcd, to end existing connections."""
     remote = tuple(other.plan.node_cidr for other in lab.regions if other is not region)
     rule = SecurityRule("Deny", False, TCP, remote, (region.kvstore_port, region.kvstore_port), priority=400)
     return WithRestart(add_rule(lab, region, rule), region.name, KVSTORE)
 
 
 def _disconnect(region: LabRegion, remote: LabRegion) -> tuple[Step, ...]:
-    """Return steps that remove `remote` from the Cluster Mesh configuration of `region`.
-
-    They delete the remote cluster's key from the Cluster Mesh Secret, and its hostAliases from the Cilium DaemonSet.
-    """
-
     def without_aliases(agents: dict[str, Any]) -> dict[str, Any]:
         aliases = agents["spec"]["template"]["spec"]["hostAliases"]
         kept = [alias for alias in aliases if remote.kvstore_host not in alias["hostnames"]]

@@ -40,10 +40,7 @@ def _tunnelled(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _close_tunnel(lab: LabTopology, region: LabRegion) -> Step:
-    """Return a step that blocks tunnel traffic from other regions in the security group of `region`.
-
-    On AWS it narrows the allow rule. On Azure it adds a deny rule, because an NSG allows peered networks by default.
-    """
+    """Azure needs a deny rule, because an NSG allows peered networks by default."""
     if lab.cloud != AZURE:
         return edit_security_group(lab, region, with_sources("ipip", str(region.plan.node_cidr)))
     tunnel = tunnel_of(lab)

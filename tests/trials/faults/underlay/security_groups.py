@@ -70,10 +70,7 @@ _REQUIRED_TRAFFIC = (
 
 
 def _narrowed_rules(lab: LabTopology) -> dict[str, EditRouterChain]:
-    """Return steps that each block required traffic on AWS by narrowing or deleting a security group's allow rule.
-
-    The key names the blocked traffic, such as "ping" or "tunnel".
-    """
+    """Return the steps for AWS, by the traffic that each blocks."""
     first, second, third = lab.regions
     edits = {
         "ping": (third, without_rule("ping")),
@@ -86,10 +83,7 @@ def _narrowed_rules(lab: LabTopology) -> dict[str, EditRouterChain]:
 
 
 def _deny_rules(lab: LabTopology) -> dict[str, EditRouterChain]:
-    """Return steps that each block required traffic on Azure by adding a deny rule to a security group.
-
-    The key names the blocked traffic, such as "ping" or "tunnel".
-    """
+    """Return the steps for Azure, by the traffic that each blocks."""
     first, second, third = lab.regions
     vnets = tuple(region.plan.network for region in lab.regions if region.plan.network)
     workers = tuple(IPv4Network(node.address) for node in first.nodes[1:])
