@@ -6,6 +6,7 @@ The identities of the clusters and of the run's user, for the header of the repo
 from collections.abc import Iterable
 from functools import cache, partial
 from http import HTTPStatus
+from typing import assert_never
 
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
@@ -14,6 +15,7 @@ from meshproof.kube.errors import ApiError, ProbeError, suppress_status
 from meshproof.kube.mounted_secrets import required_secrets
 from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.logs import ignore_errors
+from meshproof.model.cni import CALICO, CILIUM
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
 from meshproof.model.plan import CLIENT, DATABASE, Cni
 from meshproof.probes.observers.observer import families
@@ -26,14 +28,11 @@ from meshproof.probes.runtime.permissions import (
     BASE_RULES,
     CALICO_GROUPS,
     CILIUM_GROUP,
-    CILIUM_NAMESPACE,
-    CNI_GROUPS,
     OTHER_POLICIES,
     DatabaseNames,
     FeatureRole,
     RbacRule,
     RbacScope,
-    planned_cni_namespace,
     run_roles,
 )
 from meshproof.probes.runtime.selectors import pod_selectors
@@ -58,10 +57,10 @@ def roles(
     Args:
         fleet: supplies the plan and the capabilities. No cluster is contacted.
         region: selects the database namespace.
-        cni_namespace: where the CNI's agents run; by default `planned_cni_namespace`.
+        cni_namespace: where the CNI's agents run; by default `Plan.cni_namespace`.
         names: the database objects that outages may affect; by default, anything in the database's namespace.
     """
-    scope = RbacScope(fleet, region, cni_namespace or planned_cni_namespace(fleet.plan), names or DatabaseNames())
+    scope = RbacScope(fleet, region, cni_namespace, names or DatabaseNames())
     of_observers = (
         FeatureRole(f"observe-{name.replace('_', '-')}", rules)
         for name, family in sorted(families().items())
@@ -234,19 +233,25 @@ def _missing_permissions(clusters: Clusters, cluster: Cluster) -> list[RbacRule]
 
 def _unused_groups(cluster: Cluster, cni: Cni) -> set[str]:
     """Return the API groups of policy engines that a run does not read in this cluster."""
-    used = served_groups(cluster).union(CNI_GROUPS.get(cni, ()))
+    used = served_groups(cluster).union(cni.traits.api_groups)
     others = {version.partition("/")[0] for version, *_ in OTHER_POLICIES}
     return ({CILIUM_GROUP, *others, *CALICO_GROUPS} - used) | (set(CALICO_GROUPS) - {calico_group(cluster)})
 
 
-def agents_namespace(cluster: Cluster, cni: Cni, *, list_denied: bool = False) -> str:
-    """Return the namespace of the CNI's agents. Raises ApiError.
+def agents_namespace(cluster: Cluster, cni: Cni, *, list_denied: bool = False) -> str | None:
+    """Return the namespace of the CNI's agents; None if it has none. Raises ApiError.
 
     With `list_denied`, which says that RBAC denies `list pods`, return the CNI's default namespace without a request.
     """
-    if cni is not Cni.CALICO_BGP:
-        return CILIUM_NAMESPACE if list_denied or cni is Cni.NATIVE else cilium_namespace(cluster)
-    return (None if list_denied else calico_namespace(cluster)) or "calico-system"
+    match cni:
+        case Cni.CALICO_BGP:
+            return (None if list_denied else calico_namespace(cluster)) or CALICO.namespace
+        case Cni.CILIUM_CLUSTERMESH:
+            return CILIUM.namespace if list_denied else cilium_namespace(cluster)
+        case Cni.NATIVE:
+            return None
+        case _:
+            assert_never(cni)
 
 
 def denied_permissions(cluster: Cluster, rules: Iterable[RbacRule]) -> list[RbacRule]:

@@ -15,12 +15,6 @@ from meshproof.model.plan import Cni
 from meshproof.provision.connection import connected
 from meshproof.provision.errors import CompoundError, ProvisionError, UnreachableError
 
-CNI_GROUPS = {
-    Cni.CALICO_BGP: ("crd.projectcalico.org/v1", "projectcalico.org/v3"),
-    Cni.CILIUM_CLUSTERMESH: ("cilium.io/v2",),
-}
-"""The API groups of which a cluster with the CNI serves at least one. Calico with native v3 CRDs has only v3."""
-
 REMOTE_CLUSTER_PATHS = tuple(
     f"/apis/{group}/remoteclusterconfigurations" for group in ("projectcalico.org/v3", "crd.projectcalico.org/v1")
 )
@@ -108,7 +102,7 @@ def node_addresses(handle: ClusterHandle, exclude: tuple[str, ...] = ()) -> list
 def _cluster_uid(handle: ClusterHandle, cni: Cni) -> str:
     with _waiting_client(handle) as cluster:
         namespace = cluster.get("/api/v1/namespaces/kube-system")
-        if cni in CNI_GROUPS and all(_is_absent(cluster, group) for group in CNI_GROUPS[cni]):
+        if cni.traits.api_versions and all(_is_absent(cluster, group) for group in cni.traits.api_versions):
             raise _cni_mismatch(handle, cni)
     try:
         return str(namespace["metadata"]["uid"])
@@ -132,9 +126,9 @@ def _is_absent(cluster: Cluster, group: str) -> bool:
 
 def _cni_mismatch(handle: ClusterHandle, cni: Cni) -> ProvisionError:
     return ProvisionError(
-        f"the cluster has no {cni.value.partition('-')[0].capitalize()}",
+        f"the cluster has no {cni.traits.title}",
         where=f"{handle.region} (context {handle.context})",
-        expected=f"API group {' or '.join(CNI_GROUPS[cni])}, as cni.kind is {cni.value}",
+        expected=f"API group {' or '.join(cni.traits.api_versions)}, as cni.kind is {cni.value}",
         observed="404 Not Found",
         remedy="correct cni.kind in the environment file, or the region's context",
     )

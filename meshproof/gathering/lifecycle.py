@@ -21,7 +21,7 @@ from meshproof.model.disruption import TIGERA_OPERATOR
 from meshproof.model.flows import FlowEnd
 from meshproof.model.plan import Cni, Plan
 from meshproof.probes.runtime.deploy import PROBE_ROLES, ipv4_of, restart_count
-from meshproof.probes.runtime.permissions import CALICO_NAMESPACES, planned_cni_namespace
+from meshproof.probes.runtime.permissions import CALICO_NAMESPACES
 from meshproof.probes.runtime.workloads import has_role
 
 PROGRESS_DEADLINE = timedelta(seconds=90)
@@ -87,7 +87,7 @@ def dependency_of(pod: KubeObject, plan: Plan, region: str, run: str) -> Depende
 
 
 def _is_network_component(pod: KubeObject, plan: Plan) -> bool:
-    if pod["metadata"]["namespace"] not in {*_SYSTEM_NAMESPACES, planned_cni_namespace(plan)}:
+    if pod["metadata"]["namespace"] not in {*_SYSTEM_NAMESPACES, plan.cni_namespace}:
         return False
     return bool(pod["spec"].get("hostNetwork") or pod["metadata"]["name"].startswith(_NETWORK_PODS))
 

@@ -3,7 +3,7 @@
 If all pods are Ready, this needs only the cluster's view, and one request for each optional workload without pods.
 """
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from enum import Enum, auto
 from functools import cache, partial
@@ -20,15 +20,10 @@ from meshproof.kube.pods import has_terminated
 from meshproof.kube.view import NODES, PODS
 from meshproof.logs import ignore_errors
 from meshproof.model.availability import Down, Problem, State
-from meshproof.model.plan import Cni, Plan
+from meshproof.model.plan import Plan
 
 DAEMON_SET, DEPLOYMENT = "DaemonSet", "Deployment"
 PROXY_NAMESPACE, PROXY = "kube-system", "kube-proxy"
-
-CNI_WORKLOADS = {
-    Cni.CALICO_BGP: {"calico-node": DAEMON_SET, "calico-typha": DEPLOYMENT, "calico-kube-controllers": DEPLOYMENT},
-    Cni.CILIUM_CLUSTERMESH: {"cilium": DAEMON_SET, "cilium-operator": DEPLOYMENT, "clustermesh-apiserver": DEPLOYMENT},
-}
 
 
 class Part(Enum):
@@ -54,7 +49,7 @@ def find_down(cluster: Cluster, plan: Plan, part: Part) -> list[Down]:
             return _of_dns(cluster, plan, pods)
         if part is Part.PROXY:
             return list(_of_workloads(cluster, pods, [PROXY_NAMESPACE], {PROXY: DAEMON_SET}))
-        kinds = CNI_WORKLOADS.get(plan.cni, {})
+        kinds = plan.cni.traits.workloads
         in_use = {pod["metadata"]["namespace"] for pod in pods if workload_of(pod) in kinds}
         return list(_of_workloads(cluster, pods, sorted(in_use & mesh_namespaces(plan, cluster.region)), kinds))
     return []
@@ -93,7 +88,7 @@ def _of_dns(cluster: Cluster, plan: Plan, pods: Sequence[KubeObject]) -> list[Do
 
 
 def _of_workloads(
-    cluster: Cluster, pods: Sequence[KubeObject], namespaces: Collection[str], kinds: dict[str, str]
+    cluster: Cluster, pods: Sequence[KubeObject], namespaces: Collection[str], kinds: Mapping[str, str]
 ) -> Iterator[Down]:
     """Yield the workloads' unready pods, and each workload without pods. `kinds` maps their names to their kinds."""
     own = [pod for pod in pods if pod["metadata"]["namespace"] in namespaces and workload_of(pod) in kinds]

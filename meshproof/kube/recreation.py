@@ -14,9 +14,11 @@ from meshproof.kube.nodes import is_cordoned, matches_node_affinity, may_run_on
 from meshproof.kube.objects import uid_of
 from meshproof.kube.references import CLAIM, SECRET, Lookup, pod_references
 from meshproof.kube.stores import DATA_LOSS, require_durable_stores
-from meshproof.model.disruption import CNI_AGENTS
+from meshproof.model.cni import MESHES
 from meshproof.model.plan import DatabasePlan
 from meshproof.model.preconditions import Established, PreconditionError, reading
+
+_CNI_AGENTS = {mesh.agent for mesh in MESHES}
 
 REVISION_LABEL = "controller-revision-hash"
 
@@ -89,7 +91,7 @@ def require_stateless_recreation(cluster: Cluster, pods: Iterable[KubeObject]) -
         name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
         with reading(f"the recreation of pod {name}"):
             kind, controller = _require_controller(pod)
-            if kind == "DaemonSet" and controller in CNI_AGENTS.values():  # RBAC lets a run read no other
+            if kind == "DaemonSet" and controller in _CNI_AGENTS:  # RBAC lets a run read no other
                 path = f"/apis/apps/v1/namespaces/{namespace}/daemonsets/{controller}"
                 _require_same_daemon(f"{kind} {controller}", cluster.get(path))
         established.append(Established("Recreated", f"{cluster.region}/{name}: by {kind} {controller}"))

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 
 from meshproof.analysis.scope import mesh_namespaces
-from meshproof.kube.availability import CNI_WORKLOADS, DEPLOYMENT, Part, workload_of
+from meshproof.kube.availability import DEPLOYMENT, Part, workload_of
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import STATEFUL_SET, controller_of, literal_environment, select_database_pods
 from meshproof.kube.errors import suppress_status
@@ -79,7 +79,7 @@ def _select(cluster: Cluster, plan: Plan, part: Part, pods: list[KubeObject]) ->
         members = select_database_pods(cluster, plan.database, pods) if plan.database else []
         yield from ((controller_of(pod)[0], pod) for pod in members)
         return
-    kinds = {Part.DNS: {plan.dns.deployment: DEPLOYMENT}, Part.CNI: CNI_WORKLOADS.get(plan.cni, {})}.get(part, {})
+    kinds = {Part.DNS: {plan.dns.deployment: DEPLOYMENT}, Part.CNI: plan.cni.traits.workloads}.get(part, {})
     namespaces = {plan.dns.namespace} if part is Part.DNS else mesh_namespaces(plan, cluster.region)
     for pod in pods:
         if pod["metadata"]["namespace"] in namespaces and workload_of(pod) in kinds:

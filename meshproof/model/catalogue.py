@@ -166,7 +166,7 @@ class Requirement:
             None if it can run, otherwise a not-applicable or not-tested verdict.
         """
         plan = fleet.plan
-        if self.cni and _cni_name(plan.cni) not in self.cni:
+        if self.cni and plan.cni.traits.name not in self.cni:
             return not_applicable(self.title, f"applies to {' and '.join(self.cni)}; cni.kind is {plan.cni.value}")
         if self.cloud and plan.underlay.cloud not in ("other", self.cloud):
             return not_applicable(self.title, f"applies to {self.cloud}; underlay.cloud is {plan.underlay.cloud}")
@@ -487,10 +487,6 @@ def enum_member[E: Enum](kind: type[E], value: Any) -> E:
     return kind(value)
 
 
-def _cni_name(cni: Cni) -> str:
-    return cni.value.partition("-")[0]
-
-
 # The file format.
 _Parsers = Mapping[str, Callable[[Any], object]]
 _text = partial(_typed, str)
@@ -509,8 +505,8 @@ _ENTRY: _Parsers = {
     "ground": partial(enum_member, Ground),
     "layer": partial(enum_member, Layer),
     "component": partial(enum_member, Component),
-    "cni": partial(_names, known=set(map(_cni_name, Cni))),
-    "cni_remedy": lambda data: _fields(data, dict.fromkeys(map(_cni_name, Cni), _text), ()),
+    "cni": partial(_names, known={cni.traits.name for cni in Cni}),
+    "cni_remedy": lambda data: _fields(data, {cni.traits.name: _text for cni in Cni}, ()),
     "cloud": partial(_name, known=("aws", "azure")),
     "needs": lambda names: frozenset(enum_member(Capability, name) for name in _names(names)),
     "method": lambda data: Method(**_fields(data, _METHOD, _METHOD)),

@@ -8,16 +8,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from meshproof.model.fleet import Capability, OutageMode
-from meshproof.model.plan import Cni, Plan
-
-CONTROL_PLANES = {Cni.CALICO_BGP: "calico-typha", Cni.CILIUM_CLUSTERMESH: "clustermesh-apiserver"}
-"""The Deployment that connects a cluster's CNI control plane to the mesh."""
+from meshproof.model.plan import Plan
 
 TIGERA_OPERATOR = ("tigera-operator", "tigera-operator")
 """The namespace and name of the operator's Deployment."""
-
-CNI_AGENTS = {Cni.CALICO_BGP: "calico-node", Cni.CILIUM_CLUSTERMESH: "cilium"}
-"""The DaemonSet of the CNI's agents."""
 
 RECREATED = "none is needed: the pods' controllers recreate them"
 
@@ -129,7 +123,7 @@ STOP_DNS = Disruption(
 STOP_MESH_CONTROL_PLANE = Disruption(
     fault="The mesh control plane, and a Tigera operator that manages it, are scaled to zero",
     regions=_last_region,
-    target=lambda plan: CONTROL_PLANES[plan.cni],
+    target=lambda plan: plan.cni.mesh.control_plane,
     impact="changes to any workload's pods and policies may not propagate",
     rollback="they are scaled back",
     has_timer=True,
@@ -139,7 +133,7 @@ STOP_MESH_CONTROL_PLANE = Disruption(
 DELETE_CNI_AGENT = Disruption(
     fault="The CNI agent's pod on one node is deleted, with a grace period of 1 s",
     regions=_first_region,
-    target=lambda plan: CNI_AGENTS[plan.cni],
+    target=lambda plan: plan.cni.mesh.agent,
     impact="any workload on that node may lose traffic",
     consent=Capability.CNI_DISRUPTION,
     requires=_CNI_CAN_START,

@@ -12,6 +12,7 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Annotated, Any, Literal, cast
 
 from meshproof.model.cidr import ADDRESS_BITS, overlaps
+from meshproof.model.cni import GENEVE_PORT, Cni, Encapsulation, Encryption
 from meshproof.model.flows import DeclaredFlow, FlowEnd
 from meshproof.model.section import (
     Filled,
@@ -89,45 +90,6 @@ CLOUDS: dict[str, Cloud] = {"aws-calico": "aws", "azure-cilium": "azure"}
 """The default of `underlay.cloud`, by profile."""
 
 
-class Cni(str, Enum):
-    """The CNI and the mechanism that connects the clusters."""
-
-    CALICO_BGP = "calico-bgp"
-    CILIUM_CLUSTERMESH = "cilium-clustermesh"
-    NATIVE = "native"
-    """The VPC routes pod addresses: no overlay, no BGP and no mesh control plane."""
-
-
-VXLAN_PORT, CILIUM_VXLAN_PORT, GENEVE_PORT = 4789, 8472, 6081
-
-
-class Encapsulation(str, Enum):
-    """The tunnel protocol for pod traffic between nodes."""
-
-    IPIP = "ipip"
-    VXLAN = "vxlan"
-    GENEVE = "geneve"
-    NONE = "none"
-
-    @property
-    def overhead(self) -> int:
-        """Bytes the encapsulation adds to a packet (RFC 2003, RFC 7348; IPv4 outer header)."""
-        return {Encapsulation.IPIP: 20, Encapsulation.VXLAN: 50, Encapsulation.GENEVE: 50, Encapsulation.NONE: 0}[self]
-
-
-class Encryption(str, Enum):
-    """The CNI's transparent encryption of pod traffic between nodes."""
-
-    NONE = "none"
-    WIREGUARD = "wireguard"
-    IPSEC = "ipsec"
-
-    @property
-    def overhead(self) -> int:
-        """Bytes added over IPv4, without padding. For IPsec, this is ESP in tunnel mode with AES-GCM (RFC 4106)."""
-        return {Encryption.NONE: 0, Encryption.WIREGUARD: 60, Encryption.IPSEC: 54}[self]
-
-
 class BgpTopology(str, Enum):
     """How the Calico nodes of a cluster exchange routes."""
 
@@ -135,14 +97,6 @@ class BgpTopology(str, Enum):
     FULL_MESH = "full-mesh"
     NONE = "none"
     """BIRD does not run: Felix programs the VXLAN routes."""
-
-
-DEFAULT_BLOCK_SIZE = {Cni.CALICO_BGP: 26, Cni.CILIUM_CLUSTERMESH: 24, Cni.NATIVE: 24}
-DEFAULT_ENCAPSULATION = {
-    Cni.CALICO_BGP: Encapsulation.IPIP,
-    Cni.CILIUM_CLUSTERMESH: Encapsulation.VXLAN,
-    Cni.NATIVE: Encapsulation.NONE,
-}
 
 
 class Budgets(Section):
@@ -966,7 +920,7 @@ class Plan(Section, kw_only=True):
             # On AWS and Azure, only the VPC can allocate its addresses. GKE assigns them in alias ranges.
             vpc = region.networks if self.underlay.cloud in ("aws", "azure") else ()
             per_pod = self.cni is Cni.NATIVE and overlaps(region.pod_cidrs, *region.node_cidrs, *vpc)
-            region = replace(region, block_size=ADDRESS_BITS if per_pod else DEFAULT_BLOCK_SIZE[self.cni])
+            region = replace(region, block_size=ADDRESS_BITS if per_pod else self.cni.traits.block_size)
         if not region.route_reflectors and self.cni is Cni.CALICO_BGP and self.bgp is BgpTopology.ROUTE_REFLECTORS:
             region = replace(region, route_reflectors=RouteReflectors(f"{REFLECTOR_LABEL}=true"))
         return region
@@ -979,7 +933,7 @@ class Plan(Section, kw_only=True):
     @property
     def encapsulation(self) -> Encapsulation:
         """`cni.encapsulation`, or the CNI's default."""
-        return self.cni_settings.encapsulation or DEFAULT_ENCAPSULATION[self.cni]
+        return self.cni_settings.encapsulation or self.cni.traits.encapsulations[0]
 
     @property
     def bgp(self) -> BgpTopology:
@@ -1015,6 +969,11 @@ class Plan(Section, kw_only=True):
         return self.cni is Cni.NATIVE or (self.cni, self.encapsulation) == (Cni.CILIUM_CLUSTERMESH, Encapsulation.NONE)
 
     @property
+    def cni_namespace(self) -> str | None:
+        """The namespace of the CNI's agents: `cni.namespace`, or the CNI's default; None if there is neither."""
+        return self.cni_settings.namespace or (self.cni.mesh.namespace if self.cni.has_mesh else None)
+
+    @property
     def has_typha(self) -> bool:
         """Whether Calico runs Typha: `cni.typha`, by default true. Meaningless without Calico."""
         return self.cni_settings.typha is not False
@@ -1027,20 +986,23 @@ class Plan(Section, kw_only=True):
     @property
     def tunnel_port(self) -> int | None:
         """The UDP port of VXLAN or Geneve; None for another encapsulation."""
-        vxlan = CILIUM_VXLAN_PORT if self.cni is Cni.CILIUM_CLUSTERMESH else VXLAN_PORT
-        default = {Encapsulation.VXLAN: vxlan, Encapsulation.GENEVE: GENEVE_PORT}.get(self.encapsulation)
-        return default and (self.cni_settings.tunnel_port or default)
+        if self.encapsulation is Encapsulation.VXLAN:
+            return self.cni_settings.tunnel_port or self.cni.mesh.vxlan_port
+        if self.encapsulation is Encapsulation.GENEVE:
+            return self.cni_settings.tunnel_port or GENEVE_PORT
+        return None
 
     @property
     def wireguard_port(self) -> int:
-        """The UDP port on which nodes receive WireGuard packets."""
-        return self.cni_settings.wireguard_port or (51871 if self.cni is Cni.CILIUM_CLUSTERMESH else 51820)
+        """The UDP port on which nodes receive WireGuard packets. Raises LookupError with native routing."""
+        return self.cni_settings.wireguard_port or self.cni.mesh.wireguard_port
 
     @property
     def overhead(self) -> int:
         """Bytes that nodes add to a pod's packet. Calico uses WireGuard instead of its tunnel; Cilium nests the two."""
         layers = (self.encapsulation.overhead, self.cni_settings.encryption.overhead)
-        return self.cni_settings.overhead or (max(layers) if self.cni is Cni.CALICO_BGP else sum(layers))
+        nested = self.cni.has_mesh and self.cni.mesh.encrypts_tunnel
+        return self.cni_settings.overhead or (sum(layers) if nested else max(layers))
 
     @property
     def has_embedded_etcd(self) -> bool:

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Self
+from typing import Self, assert_never
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.reachability.partition import cross_region_probes
@@ -458,10 +458,16 @@ def _route_evidence(plan: Plan, access: Collection[Capability], decided: Collect
         sources = "probe pods"
     elif Capability.CNI_AGENTS in access:
         sources = "probe pods and the CNI's agents"
-    elif plan.cni is Cni.CALICO_BGP:
-        sources = "probe pods and CalicoNodeStatus"
     else:
-        sources = "probe pods and a new global Service"
+        match plan.cni:
+            case Cni.CALICO_BGP:
+                sources = "probe pods and CalicoNodeStatus"
+            case Cni.CILIUM_CLUSTERMESH:
+                sources = "probe pods and a new global Service"
+            case Cni.NATIVE:
+                sources = "probe pods"
+            case _:
+                assert_never(plan.cni)
     return f"from {sources}; kernel routes not read"
 
 

@@ -7,10 +7,11 @@ from contextlib import suppress
 from meshproof.analysis.routing.expected import is_reflector
 from meshproof.analysis.underlay.nodes import CONTROL_PLANE
 from meshproof.model.advice import CiliumUpgrade, Command, Kubectl, MeshConnect, Precondition, RunCronJob
+from meshproof.model.cni import CILIUM
 from meshproof.model.facts import Inventory, Node, Pod
 from meshproof.model.fleet import LAB_LABEL, Fleet
 from meshproof.model.formatting import grouped
-from meshproof.model.plan import Cni, Plan
+from meshproof.model.plan import Plan
 from meshproof.model.subjects import Location, Place
 from meshproof.model.verdict import Setting
 
@@ -232,8 +233,8 @@ def _placeholders(
     yield "kubectl", kubectl
     yield "kubectl_dns", [*kubectl, "-n", plan.dns.namespace]
     yield "dns_config_maps", list(plan.dns.config_maps)
-    if plan.cni is not Cni.NATIVE:
-        yield "kubectl_calico" if plan.cni is Cni.CALICO_BGP else "kubectl_cilium", kubectl
+    if plan.cni.has_mesh:
+        yield f"kubectl_{plan.cni.traits.name}", kubectl
     yield "cilium_namespace", [plan.cni_settings.namespace or _cilium_namespace(inventory, region)]
     if plan.database:
         yield "kubectl_database", [*kubectl, "-n", plan.database.namespace(region)]
@@ -262,7 +263,7 @@ def _cilium_namespace(inventory: Inventory, region: str) -> str:
     for pod in inventory.pods:
         if pod.region == region and _is_agent(pod, "cilium"):
             return pod.namespace
-    return "kube-system"
+    return CILIUM.namespace
 
 
 def _is_agent(pod: Pod, label: str) -> bool:

@@ -42,15 +42,18 @@ class ControlPlaneOutage:
             RequirementInconclusive: the Deployment does not exist, or scaling was refused or failed.
         """
         fleet = self._clusters.fleet
-        cluster, name = self._clusters.cluster(region), disruption.CONTROL_PLANES[fleet.plan.cni]
+        cluster, name = self._clusters.cluster(region), fleet.plan.cni.mesh.control_plane
         namespace = agents_namespace(cluster, fleet.plan.cni)
+        assert namespace is not None, "a CNI with a control plane has agents"
         try:
             deployment = cluster.get(f"/apis/apps/v1/namespaces/{namespace}/deployments/{name}")
         except ApiError as error:
             if error.status != HTTPStatus.NOT_FOUND:
                 raise
-            advice = "; if the design has no Typha, set cni.typha: false" if fleet.plan.cni is Cni.CALICO_BGP else ""
-            raise RequirementInconclusive(f"{region} has no Deployment {namespace}/{name}{advice}") from None
+            problem = f"{region} has no Deployment {namespace}/{name}"
+            if fleet.plan.cni is Cni.CALICO_BGP:  # only Calico can do without its control plane
+                problem += "; if the design has no Typha, set cni.typha: false"
+            raise RequirementInconclusive(problem) from None
         managed = any(owner["kind"] == "Installation" for owner in deployment["metadata"].get("ownerReferences", ()))
         steps = partial(plan_scale_down, fleet, region, namespace, name, TIGERA_OPERATOR if managed else None)
         return self._disruptor.applied(disruption.STOP_MESH_CONTROL_PLANE, [region], steps)
@@ -63,10 +66,9 @@ class ControlPlaneOutage:
             RequirementInconclusive: the deletion was refused or failed.
         """
         fleet = self._clusters.fleet
-        list_agents = calico_node_pods if fleet.plan.cni is Cni.CALICO_BGP else cilium_pods
 
         def agents() -> dict[str, KubeObject]:
-            pods = list_agents(self._clusters.cluster(region))
+            pods = _agent_pods(self._clusters.cluster(region), fleet.plan.cni)
             return {pod["metadata"]["uid"]: pod for pod in pods if pod["spec"]["nodeName"] == node}
 
         before = agents()
@@ -76,6 +78,16 @@ class ControlPlaneOutage:
         self._disruptor.apply(disruption.DELETE_CNI_AGENT, [region], steps)
         if not poll(lambda: agents().keys() - before.keys(), within=within):
             raise DeadlineExceeded(f"{region}: no new routing agent runs on {node} after {within.total_seconds():g} s")
+
+
+def _agent_pods(cluster: Cluster, cni: Cni) -> list[KubeObject]:
+    match cni:
+        case Cni.CALICO_BGP:
+            return calico_node_pods(cluster)
+        case Cni.CILIUM_CLUSTERMESH:
+            return cilium_pods(cluster)
+        case Cni.NATIVE:
+            return []
 
 
 def in_ipcache(pod: ProbePod) -> Condition:

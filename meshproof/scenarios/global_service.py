@@ -5,7 +5,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.formatting import pluralize
 from meshproof.model.verdict import GapReason
 from meshproof.probes.messages import BatchSpec
-from meshproof.probes.observers.cni import GLOBAL_SERVICE_KINDS
+from meshproof.probes.observers.cni import global_service_kind
 from meshproof.probes.observers.control_plane.global_service import (
     TIMEOUT_S,
     GlobalTestService,
@@ -28,7 +28,7 @@ class GlobalServiceScenario:
         self._clusters = clusters
         self._probe_set = probe_set
         self._churn = churn
-        self._service = GlobalTestService(GLOBAL_SERVICE_KINDS[clusters.fleet.plan.cni])
+        self._service = GlobalTestService(global_service_kind(clusters.fleet.plan.cni))
 
     def create(self, region: str) -> bool:
         """Create the Service, backed by `PodChurn`'s temporary pods in `region` and the run's probe pods elsewhere.

@@ -443,7 +443,13 @@ class PodChurn:
         return condition
 
     def _for_cni[T](self, calico: T, cilium: T) -> T:
-        return {Cni.CALICO_BGP: calico, Cni.CILIUM_CLUSTERMESH: cilium}[self._clusters.fleet.plan.cni]
+        match self._clusters.fleet.plan.cni:
+            case Cni.CALICO_BGP:
+                return calico
+            case Cni.CILIUM_CLUSTERMESH:
+                return cilium
+            case Cni.NATIVE:
+                raise LookupError("native routing has no agents that exchange routes")
 
     def close(self) -> None:
         """Delete all temporary pods."""

@@ -1,11 +1,12 @@
 """Declare the fact families whose source depends on the CNI or the cloud. Their types are the same for all."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 
 from meshproof.kube.availability import Part
 from meshproof.model.changes import Dependency
+from meshproof.model.cni import CALICO
 from meshproof.model.facts import (
     Addressing,
     CloudNetworks,
@@ -39,11 +40,7 @@ from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import (
-    CALICO_GROUPS,
-    CALICO_WORKLOADS,
     CILIUM_CONFIG,
-    CILIUM_DAEMON_SET,
-    CILIUM_DEPLOYMENTS,
     CILIUM_GROUP,
     OPERATOR_GROUP,
     RbacRule,
@@ -53,13 +50,31 @@ from meshproof.probes.runtime.permissions import (
 )
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
-GLOBAL_SERVICE_KINDS: Mapping[Cni, GlobalServiceKind] = {Cni.CALICO_BGP: FEDERATED, Cni.CILIUM_CLUSTERMESH: GLOBAL}
-"""The multi-cluster Service mechanism of each CNI."""
+
+def global_service_kind(cni: Cni) -> GlobalServiceKind:
+    """Return a CNI's multi-cluster Service mechanism. Raises LookupError if it has none."""
+    match cni:
+        case Cni.CALICO_BGP:
+            return FEDERATED
+        case Cni.CILIUM_CLUSTERMESH:
+            return GLOBAL
+        case Cni.NATIVE:
+            raise LookupError("native routing has no multi-cluster Services")
 
 
-def _by_cni[F](clusters: Clusters, *observers: Callable[[Clusters, ProbeSet], F]) -> Callable[[Clusters, ProbeSet], F]:
-    """Return the observer for the plan's CNI. `observers` are for Calico, Cilium and native routing, in that order."""
-    return observers[(Cni.CALICO_BGP, Cni.CILIUM_CLUSTERMESH, Cni.NATIVE).index(clusters.fleet.plan.cni)]
+type _Observer[F] = Callable[[Clusters, ProbeSet], F]
+
+
+def _by_cni[F](
+    clusters: Clusters, of_calico: _Observer[F], of_cilium: _Observer[F], of_native: _Observer[F]
+) -> _Observer[F]:
+    match clusters.fleet.plan.cni:
+        case Cni.CALICO_BGP:
+            return of_calico
+        case Cni.CILIUM_CLUSTERMESH:
+            return of_cilium
+        case Cni.NATIVE:
+            return of_native
 
 
 @observer("networks", phase=Phase.IMMEDIATE, needs=(), depends_on=Dependency.NETWORK)
@@ -69,8 +84,8 @@ def observe_networks(clusters: Clusters, _probe_set: ProbeSet) -> CloudNetworks:
 
 
 def _calico_rules(scope: RbacScope, purpose: str, *kinds: str) -> Iterator[RbacRule]:
-    groups = CALICO_GROUPS if scope.cni is Cni.CALICO_BGP else ()
-    return (RbacRule("list", group, kind, None, purpose) for group in groups for kind in kinds)
+    if scope.cni is Cni.CALICO_BGP:
+        yield from (RbacRule("list", group, kind, None, purpose) for group in CALICO.api_groups for kind in kinds)
 
 
 def _addressing_rules(scope: RbacScope) -> Iterator[RbacRule]:
@@ -131,10 +146,9 @@ def observe_forwarding(clusters: Clusters, probe_set: ProbeSet) -> Forwarding:
 def _component_rules(scope: RbacScope) -> Iterator[RbacRule]:
     yield from agent_exec_rules(scope)
     purpose = "to read the status of the CNI's components"
-    cilium = (("daemonsets", CILIUM_DAEMON_SET), *(("deployments", name) for name in CILIUM_DEPLOYMENTS))
-    for kind, name in {Cni.CALICO_BGP: CALICO_WORKLOADS, Cni.CILIUM_CLUSTERMESH: cilium}.get(scope.cni, ()):
+    for kind, name in scope.cni.traits.workload_resources:
         yield RbacRule("get", "apps", kind, scope.cni_namespace, purpose, name)
-    if scope.cni is not Cni.NATIVE:
+    if scope.cni.has_mesh:
         yield events_rule(scope.cni_namespace)
     if scope.cni is Cni.CALICO_BGP:
         yield RbacRule("list", OPERATOR_GROUP, "tigerastatuses", None, purpose)

@@ -12,17 +12,18 @@ from meshproof.kube.labels import OWNED
 from meshproof.kube.pods import has_terminated
 from meshproof.kube.view import PODS
 from meshproof.model.changes import Dependency
+from meshproof.model.cni import MESHES
 from meshproof.model.facts import Crash, Crashes, PodCrashes, PodPurpose
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import Plan
 from meshproof.probes.observers.observer import Phase, merge_regions, observer
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.permissions import CALICO_NAMESPACES, planned_cni_namespace
+from meshproof.probes.runtime.permissions import CALICO_NAMESPACES
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 RECENT = timedelta(hours=1)
 
-_CNI_WORKLOADS = ("calico-node", "calico-typha", "cilium", "clustermesh-apiserver")
+_CNI_WORKLOADS = {name for mesh in MESHES for name in (mesh.agent, mesh.control_plane)}
 """The workloads whose crash is a finding. Operators and controllers exit by design when they lose their Lease."""
 
 _NODE_RESTARTED = ("Unknown", "ContainerStatusUnknown")
@@ -79,7 +80,7 @@ def purpose_of(pod: KubeObject, plan: Plan, region: str) -> PodPurpose | None:
     if plan.database and is_member(pod, plan.database, region):
         return PodPurpose.DATABASE
     workload = workload_of(pod)
-    is_cni = workload in _CNI_WORKLOADS and metadata["namespace"] in (*CALICO_NAMESPACES, planned_cni_namespace(plan))
+    is_cni = workload in _CNI_WORKLOADS and metadata["namespace"] in (*CALICO_NAMESPACES, plan.cni_namespace)
     return PodPurpose.CNI if is_cni else None
 
 

@@ -11,7 +11,6 @@ from meshproof.kube.references import CLUSTER_KINDS, SECRET, Lookup, find_worklo
 from meshproof.kube.view import PODS
 from meshproof.model.facts import Presence, References, WorkloadNeeds
 from meshproof.model.fleet import Capability
-from meshproof.model.plan import Cni
 from meshproof.probes.observers.availability import down_rules
 from meshproof.probes.observers.observer import Phase, merge_parts, observer
 from meshproof.probes.runtime.clusters import Clusters
@@ -23,7 +22,7 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
     """Yield optional rules only: what a run may not read limits the answer on survival, and fails nothing."""
     rule = partial(RbacRule, purpose="to confirm that a pod can start again", optional=True)
     dns = scope.fleet.plan.dns
-    namespaces = {dns.namespace} if scope.cni is Cni.NATIVE else {dns.namespace, scope.cni_namespace}
+    namespaces = {dns.namespace, scope.cni_namespace} if scope.cni.has_mesh else {dns.namespace}
     if scope.has(Capability.DATABASE_PODS, Capability.DATABASE_WORKLOAD):
         namespaces.add(scope.database_namespace)
         yield rule("list", "", "persistentvolumeclaims", scope.database_namespace)

@@ -117,10 +117,12 @@ class _Prober:
 
     def _peer_addresses(self) -> set[IPv4Address]:
         """Return the addresses in other regions with which this cluster's CNI peers."""
-        if self.fleet.plan.cni is Cni.CALICO_BGP:
-            return {peering.peer_ip for peering in read_configuration(self.cluster).peerings if peering.peer_ip}
-        agents = self.cluster.items(PODS, labelSelector=AGENT_SELECTOR)
-        return {address for pod in agents for addresses in host_aliases(pod).values() for address in addresses}
+        match self.fleet.plan.cni:
+            case Cni.CALICO_BGP:
+                return {peering.peer_ip for peering in read_configuration(self.cluster).peerings if peering.peer_ip}
+            case Cni.CILIUM_CLUSTERMESH | Cni.NATIVE:  # the native CNI may be Cilium
+                agents = self.cluster.items(PODS, labelSelector=AGENT_SELECTOR)
+                return {address for pod in agents for addresses in host_aliases(pod).values() for address in addresses}
 
     def _connect_to_probe_pods(self, region: RegionPlan) -> bool | None:
         if Capability.PROBE_TRAFFIC not in self.fleet.effective_capabilities:

@@ -11,8 +11,9 @@ from meshproof.kube.absence import ObservedCluster
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import command_of
 from meshproof.kube.errors import ApiError, ProbeError, suppress_status
+from meshproof.model.cni import CILIUM
 from meshproof.model.facts.inventory import CALICO_API
-from meshproof.probes.runtime.permissions import CALICO_GROUPS, CALICO_NAMESPACES, CILIUM_NAMESPACE
+from meshproof.probes.runtime.permissions import CALICO_GROUPS, CALICO_NAMESPACES
 
 STORED_GROUP, SERVED_GROUP = CALICO_GROUPS
 VERSIONS = {STORED_GROUP: "v1", SERVED_GROUP: "v3"}
@@ -115,7 +116,7 @@ def cilium_namespace(cluster: Cluster) -> str:
     """Return the namespace of the Cilium agents, or the default if there are none. Raises ApiError."""
     with suppress_status(HTTPStatus.NOT_FOUND):
         return namespace_of_agents(cluster, cluster.items("/api/v1/pods", labelSelector=AGENT_SELECTOR))
-    return CILIUM_NAMESPACE
+    return CILIUM.namespace
 
 
 def namespace_of_agents(cluster: Cluster, pods: Iterable[KubeObject]) -> str:
@@ -126,7 +127,7 @@ def namespace_of_agents(cluster: Cluster, pods: Iterable[KubeObject]) -> str:
     """
     namespaces = {str(pod["metadata"]["namespace"]) for pod in pods if pod["spec"].get("hostNetwork")}
     planned = cluster.plan.cni_settings.namespace if isinstance(cluster, ObservedCluster) else None
-    return min(namespaces, key=lambda name: (name != planned, name != CILIUM_NAMESPACE, name), default=CILIUM_NAMESPACE)
+    return min(namespaces, key=lambda name: (name != planned, name != CILIUM.namespace, name), default=CILIUM.namespace)
 
 
 def container_setting(container: KubeObject, key: str, prefix: str) -> str:

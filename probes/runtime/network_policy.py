@@ -13,7 +13,7 @@ from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE
 from meshproof.analysis.policy.model import Direction, Engine
 from meshproof.analysis.policy.probe_policies import DEFAULT_TIER_PREFIX, PROBES, TIMER, undeclared_port
-from meshproof.analysis.policy.read import ENGINES
+from meshproof.analysis.policy.read import engine_of
 from meshproof.kube.cluster import KubeObject
 from meshproof.kube.labels import NOT_ADMITTED, OUTAGE, OWNED, ROLE
 from meshproof.model.fleet import Capability, Fleet
@@ -99,7 +99,7 @@ def network_policies(
             continue
         installation = fleet.outage_namespace if allowance.name == TIMER else fleet.probe_namespace
         name = installed_name(fleet.probe_namespace, allowance.name)
-        match engine or ENGINES.get(fleet.plan.cni):
+        match engine or engine_of(fleet.plan.cni):
             case Engine.CALICO:
                 kind = {"apiVersion": f"{calico_group}/{VERSIONS[calico_group]}", "kind": "NetworkPolicy"}
                 name = DEFAULT_TIER_PREFIX + name if calico_group == STORED_GROUP else name

@@ -6,36 +6,27 @@ from functools import partial
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.labels import LEASE_NAME, LEASE_NAMESPACE
-from meshproof.model.disruption import CONTROL_PLANES, TIGERA_OPERATOR
+from meshproof.model.cni import CALICO, CILIUM
+from meshproof.model.disruption import TIGERA_OPERATOR
 from meshproof.model.fleet import Capability, Fleet, OutageMode
-from meshproof.model.plan import Cni, Plan
+from meshproof.model.plan import Cni
 from meshproof.probes.runtime.workloads import client_namespace
 
-CALICO_GROUPS = ("crd.projectcalico.org", "projectcalico.org")
+CALICO_GROUPS = CALICO.api_groups
 """Calico's objects are read in whichever of the two groups the cluster serves."""
 
-CALICO_NAMESPACES = ("calico-system", "kube-system")
+CALICO_NAMESPACES = (CALICO.namespace, "kube-system")
 """The namespace of calico-node in an operator installation and in a manifest installation."""
 
-CALICO_WORKLOADS = (
-    ("daemonsets", "calico-node"),
-    ("deployments", "calico-typha"),
-    ("deployments", "calico-kube-controllers"),
-)
 OPERATOR_GROUP = "operator.tigera.io"
 
 
 RBAC_GROUP = "rbac.authorization.k8s.io"
 _LEASE_GROUP = "coordination.k8s.io"
 
-CILIUM_GROUP = "cilium.io"
-CILIUM_NAMESPACE = "kube-system"
+(CILIUM_GROUP,) = CILIUM.api_groups
 CILIUM_CONFIG = "cilium-config"
 CILIUM_GLOBAL_NAMESPACE = "clustermesh.cilium.io/global"
-CILIUM_DAEMON_SET = "cilium"
-CILIUM_DEPLOYMENTS = ("cilium-operator", "clustermesh-apiserver")
-
-CNI_GROUPS = {Cni.CALICO_BGP: CALICO_GROUPS, Cni.CILIUM_CLUSTERMESH: (CILIUM_GROUP,)}
 
 OTHER_POLICIES = (
     ("crd.antrea.io/v1beta1", "clusternetworkpolicies", "ClusterNetworkPolicy"),
@@ -120,13 +111,18 @@ class RbacScope:
 
     fleet: Fleet
     region: str
-    cni_namespace: str
+    agents_namespace: str | None = None
     names: DatabaseNames = DatabaseNames()
 
     @property
     def cni(self) -> Cni:
         """The planned CNI."""
         return self.fleet.plan.cni
+
+    @property
+    def cni_namespace(self) -> str:
+        """The namespace of the CNI's agents: `agents_namespace`, or the planned one. Native routing has none."""
+        return self.agents_namespace or self.fleet.plan.cni_settings.namespace or self.cni.mesh.namespace
 
     @property
     def database_namespace(self) -> str:
@@ -155,11 +151,6 @@ def installed_name(installation: str, name: str) -> str:
 def own_priority_class(fleet: Fleet) -> str:
     """Return the name of the PriorityClass that probe pods have unless the environment file names another."""
     return installed_name(fleet.probe_namespace, "meshproof-probes")
-
-
-def planned_cni_namespace(plan: Plan) -> str:
-    """Return the namespace in which the CNI runs: the plan's `cni.namespace`, or the CNI's default."""
-    return plan.cni_settings.namespace or (CALICO_NAMESPACES[0] if plan.cni is Cni.CALICO_BGP else CILIUM_NAMESPACE)
 
 
 BASE_RULES = (
@@ -281,7 +272,7 @@ def _mounted_secret_rules(scope: RbacScope) -> Iterator[RbacRule]:
 def _shared_outage_rules(scope: RbacScope) -> Iterator[RbacRule]:
     """Yield the permissions to restart and scale DNS and the CNI."""
     fleet, dns = scope.fleet, scope.fleet.plan.dns
-    of_cni = scope.cni is not Cni.NATIVE and scope.has(Capability.CNI_DISRUPTION)
+    of_cni = scope.cni.has_mesh and scope.has(Capability.CNI_DISRUPTION)
     if of_cni and fleet.may_inject(scope.region, OutageMode.ROUTING):
         yield from _allow("delete watch", "", "pods", scope.cni_namespace, "to restart the routing agent of a node")
     if fleet.chosen_outages:
@@ -290,8 +281,8 @@ def _shared_outage_rules(scope: RbacScope) -> Iterator[RbacRule]:
         yield RbacRule("delete", "", "pods", dns.namespace, "to restart a DNS server")
         yield from _scale_rules("deployments", dns.namespace, dns.deployment)
     if of_cni:
-        yield from _scale_rules("deployments", scope.cni_namespace, CONTROL_PLANES[scope.cni])
-        if (scope.cni, scope.cni_namespace) == (Cni.CALICO_BGP, CALICO_NAMESPACES[0]):
+        yield from _scale_rules("deployments", scope.cni_namespace, scope.cni.mesh.control_plane)
+        if (scope.cni, scope.cni_namespace) == (Cni.CALICO_BGP, CALICO.namespace):
             yield from _scale_rules("deployments", *TIGERA_OPERATOR)
 
 
@@ -313,7 +304,7 @@ def drain_rules(namespace: str, node: str | None = None) -> tuple[RbacRule, ...]
 
 def agent_exec_rules(scope: RbacScope) -> tuple[RbacRule, ...]:
     """Return the permissions to exec into the CNI's agents, if there are any and the tier allows it."""
-    allowed = scope.cni is not Cni.NATIVE and scope.has(Capability.CNI_AGENTS)
+    allowed = scope.cni.has_mesh and scope.has(Capability.CNI_AGENTS)
     return _exec_rules(scope.cni_namespace, "to query the CNI's agents") if allowed else ()
 
 

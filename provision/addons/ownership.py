@@ -1,6 +1,7 @@
 """Refuse to install over a CNI or a Helm release that someone else installed. These checks change nothing."""
 
 from collections.abc import Collection
+from typing import assert_never
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.model.plan import Cni
@@ -25,13 +26,7 @@ def check_ownership(cluster: AddonCluster, selected: Collection[Addon]) -> None:
     """
     certs = cluster.installation.certs
     if "cni" in selected:
-        if cluster.plan.cni is Cni.CALICO_BGP:
-            chart, namespace, is_ours = calico.CHART, calico.OPERATOR_NAMESPACE, _has_our_bgp_configuration(cluster)
-        else:
-            chart, namespace = cilium.CHART, cilium.NAMESPACE
-            is_ours = cluster.has_ca(namespace, cilium.CA_SECRET, certs / CILIUM_CA)
-        if not (is_ours or _has_own_release(cluster, "cni", chart, namespace)):
-            _require_no_cni(cluster)
+        _check_cni(cluster)
     if "cockroachdb" in selected:
         database = database_of(cluster.plan)
         namespace = database.namespace(cluster.region.name)
@@ -40,6 +35,21 @@ def check_ownership(cluster: AddonCluster, selected: Collection[Addon]) -> None:
             cluster.require_same_ca(namespace, database.node_secret, certs / DATABASE_CA)
             if not is_ours:
                 _require_no_database(cluster, namespace, (database.node_secret, database.client_secret))
+
+
+def _check_cni(cluster: AddonCluster) -> None:
+    match cluster.plan.cni:
+        case Cni.CALICO_BGP:
+            chart, namespace, is_ours = calico.CHART, calico.OPERATOR_NAMESPACE, _has_our_bgp_configuration(cluster)
+        case Cni.CILIUM_CLUSTERMESH:
+            chart, namespace = cilium.CHART, cilium.NAMESPACE
+            is_ours = cluster.has_ca(namespace, cilium.CA_SECRET, cluster.installation.certs / CILIUM_CA)
+        case Cni.NATIVE:
+            return  # nothing is installed
+        case _:
+            assert_never(cluster.plan.cni)
+    if not (is_ours or _has_own_release(cluster, "cni", chart, namespace)):
+        _require_no_cni(cluster)
 
 
 def _has_own_release(cluster: AddonCluster, addon: Addon, chart: Chart, namespace: str) -> bool:

@@ -4,6 +4,7 @@ import json
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from typing import assert_never
 
 from meshproof.analysis.dns import stub_zones
 from meshproof.analysis.formation.members import database_of
@@ -34,10 +35,17 @@ def install(cluster: AddonCluster) -> None:
 
 def policies(plan: Plan, region: RegionPlan) -> list[Manifest]:
     """Build the network policy of a region's database pods for the planned CNI; [] without a `policy` section."""
-    dialect = {Cni.CALICO_BGP: _calico, Cni.CILIUM_CLUSTERMESH: _cilium, Cni.NATIVE: kubernetes_policy}[plan.cni]
     if plan.policy is None:
         return []
-    policy = dialect(plan, plan.policy, region)
+    match plan.cni:
+        case Cni.CALICO_BGP:
+            policy = _calico(plan, plan.policy, region)
+        case Cni.CILIUM_CLUSTERMESH:
+            policy = _cilium(plan, plan.policy, region)
+        case Cni.NATIVE:
+            policy = kubernetes_policy(plan, plan.policy, region)
+        case _:
+            assert_never(plan.cni)
     policy["metadata"]["annotations"] = {POLICY_INTENT: json.dumps(plan.policy.dump())}  # for `meshproof init`
     return [policy]
 

@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path
+from typing import assert_never
 
 from meshproof.analysis.dns.stub_zones import CACHE_SECONDS
 from meshproof.analysis.formation.members import database_of
@@ -43,10 +44,6 @@ STEP_TIMEOUT = 600
 """The timeout of an add-on step in seconds. Most steps wait for image pulls."""
 
 _CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
-_ENCAPSULATIONS = {
-    Cni.CALICO_BGP: (Encapsulation.IPIP, Encapsulation.NONE),
-    Cni.CILIUM_CLUSTERMESH: (Encapsulation.VXLAN, Encapsulation.GENEVE),
-}
 
 
 def selected_addons(environment: Environment) -> list[Addon]:
@@ -66,7 +63,15 @@ def pinned_cni_chart(environment: Environment) -> Chart | None:
     """Return the CNI's pinned chart; None if no CNI is installed, or `addons.charts` replaces the chart."""
     if "cni" not in selected_addons(environment):
         return None
-    chart = calico.CHART if environment.cni is Cni.CALICO_BGP else cilium.CHART
+    match environment.cni:
+        case Cni.CALICO_BGP:
+            chart = calico.CHART
+        case Cni.CILIUM_CLUSTERMESH:
+            chart = cilium.CHART
+        case Cni.NATIVE:
+            return None
+        case _:
+            assert_never(environment.cni)
     return None if chart.release in environment.addons.charts else chart
 
 
@@ -252,8 +257,18 @@ def _unsupported(environment: Environment) -> Iterator[_Unsupported]:
     yield from _unsupported_database(database)
 
 
+def _installable_encapsulations(cni: Cni) -> tuple[Encapsulation, ...]:
+    match cni:
+        case Cni.CALICO_BGP:
+            return Encapsulation.IPIP, Encapsulation.NONE
+        case Cni.CILIUM_CLUSTERMESH:
+            return Encapsulation.VXLAN, Encapsulation.GENEVE
+        case Cni.NATIVE:
+            return ()
+
+
 def _unsupported_cni(environment: Environment, plan: Plan) -> Iterator[_Unsupported]:
-    if plan.encapsulation not in (supported := _ENCAPSULATIONS.get(plan.cni, ())):
+    if plan.encapsulation not in (supported := _installable_encapsulations(plan.cni)):
         yield "cni", "cni.encapsulation", " or ".join(encapsulation.value for encapsulation in supported)
     elif plan.encapsulation is Encapsulation.NONE and isinstance(environment.provider, CloudSettings):
         yield "cni", "cni.encapsulation", "ipip, because the VPCs that meshproof creates do not route Calico's blocks"

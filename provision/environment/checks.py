@@ -6,6 +6,7 @@ from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations
 from pathlib import Path
 from stat import S_IRWXG, S_IRWXO, S_ISREG
+from typing import assert_never
 from urllib.parse import urlsplit
 
 from meshproof.kube.config import Kubeconfig, read_kubeconfig
@@ -15,7 +16,6 @@ from meshproof.model.formatting import format_list
 from meshproof.model.plan import (
     CLOUDS,
     CLUSTERSET_DOMAIN,
-    DEFAULT_BLOCK_SIZE,
     DNS_HOST,
     REGIONAL_KEYS,
     BgpTopology,
@@ -326,7 +326,7 @@ def _check_ipv6(environment: Environment) -> Iterator[Problem]:
 
 def _check_blocks(environment: Environment, region: RegionPlan, at: Location) -> Iterator[Problem]:
     size, pods = region.block_size, max(region.pod_cidrs, key=lambda cidr: cidr.prefixlen)
-    chosen = size not in (DEFAULT_BLOCK_SIZE[environment.cni], ADDRESS_BITS)
+    chosen = size not in (environment.cni.traits.block_size, ADDRESS_BITS)
     location = (*at, "block_size" if chosen else "pod_cidr")
     value = str(size) if chosen else f"{pods} with blocks of /{size}"
     if size < pods.prefixlen:
@@ -344,16 +344,26 @@ def _check_blocks(environment: Environment, region: RegionPlan, at: Location) ->
 
 def _check_mesh_identity(environment: Environment, region: RegionPlan, at: Location) -> Iterator[Problem]:
     kind = environment.cni
-    if kind is Cni.CALICO_BGP:
-        yield from _check_bgp_identity(environment, region, at)
-        return
-    if region.as_number is not None:
-        yield Problem((*at, "as_number"), f"has no effect with {kind.value}", "no as_number", str(region.as_number))
-    if kind is Cni.NATIVE:
-        for key in ("cluster_id", "cluster_name"):
-            if value := getattr(region, key):
-                yield Problem((*at, key), f"has no effect with {kind.value}", f"no {key}", value)
-    elif region.cluster_id is None:
+    match kind:
+        case Cni.CALICO_BGP:
+            yield from _check_bgp_identity(environment, region, at)
+        case Cni.CILIUM_CLUSTERMESH:
+            yield from _without_effect(kind, region, at, "as_number")
+            yield from _check_cilium_identity(region, at)
+        case Cni.NATIVE:
+            yield from _without_effect(kind, region, at, "as_number", "cluster_id", "cluster_name")
+        case _:
+            assert_never(kind)
+
+
+def _without_effect(kind: Cni, region: RegionPlan, at: Location, *keys: str) -> Iterator[Problem]:
+    for key in keys:
+        if (value := getattr(region, key)) not in (None, ""):
+            yield Problem((*at, key), f"has no effect with {kind.value}", f"no {key}", str(value))
+
+
+def _check_cilium_identity(region: RegionPlan, at: Location) -> Iterator[Problem]:
+    if region.cluster_id is None:
         yield Problem((*at, "cluster_id"), "is missing", "the Cluster Mesh id, like cluster_id: 1")
     elif not region.cluster_id.isdecimal() or int(region.cluster_id) not in CILIUM_CLUSTER_IDS:
         yield Problem((*at, "cluster_id"), "is not a Cilium cluster id", "a number from 1 to 511", region.cluster_id)

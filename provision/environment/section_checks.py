@@ -8,16 +8,6 @@ from meshproof.model.suggestions import did_you_mean
 from meshproof.provision.environment.errors import Location, Problem
 from meshproof.provision.environment.model import Environment
 
-ENCAPSULATIONS = {
-    Cni.CALICO_BGP: (Encapsulation.IPIP, Encapsulation.VXLAN, Encapsulation.NONE),
-    Cni.CILIUM_CLUSTERMESH: (Encapsulation.VXLAN, Encapsulation.GENEVE, Encapsulation.NONE),
-    Cni.NATIVE: (Encapsulation.NONE,),
-}
-ENCRYPTIONS = {
-    Cni.CALICO_BGP: (Encryption.NONE, Encryption.WIREGUARD),
-    Cni.CILIUM_CLUSTERMESH: tuple(Encryption),
-    Cni.NATIVE: (Encryption.NONE,),
-}
 UNUSED_REGION_KEYS = {
     BgpTopology.FULL_MESH: ("route_reflectors", "cluster_id"),
     BgpTopology.NONE: ("route_reflectors", "cluster_id", "as_number"),
@@ -42,11 +32,11 @@ def _check_calico_options(environment: Environment) -> Iterator[Problem]:
 
 def _check_encapsulation(environment: Environment) -> Iterator[Problem]:
     kind = environment.cni
-    if environment.encapsulation not in ENCAPSULATIONS[kind]:
+    if environment.encapsulation not in kind.traits.encapsulations:
         yield Problem(
             ("cni", "encapsulation"),
             f"is not supported by {kind.value}",
-            f"one of {', '.join(known.value for known in ENCAPSULATIONS[kind])}",
+            f"one of {', '.join(known.value for known in kind.traits.encapsulations)}",
             environment.encapsulation.value,
         )
     if environment.cni_settings.cross_subnet and (
@@ -57,8 +47,8 @@ def _check_encapsulation(environment: Environment) -> Iterator[Problem]:
 
 def _check_encryption(environment: Environment) -> Iterator[Problem]:
     cni = environment.cni_settings
-    if cni.encryption not in ENCRYPTIONS[cni.kind]:
-        supported = " or ".join(known.value for known in ENCRYPTIONS[cni.kind])
+    if cni.encryption not in cni.kind.traits.encryptions:
+        supported = " or ".join(known.value for known in cni.kind.traits.encryptions)
         yield Problem(("cni", "encryption"), f"is not supported by {cni.kind.value}", supported, cni.encryption.value)
     if cni.tunnel_port and environment.encapsulation not in (Encapsulation.VXLAN, Encapsulation.GENEVE):
         yield Problem(("cni", "tunnel_port"), "has no effect", "encapsulation: vxlan or geneve, or no tunnel_port")

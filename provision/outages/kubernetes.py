@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
+from typing import assert_never
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.scope import SYSTEM_NAMESPACES
@@ -49,11 +50,6 @@ from meshproof.provision.outages.trial_restart import restart_database_pod
 
 OPERATOR_DELAY = timedelta(seconds=30)
 """How much later an operator's timer fires, so that the operator finds its StatefulSet as it left it."""
-
-CONTROL_PLANE_SELECTORS = {
-    Cni.CALICO_BGP: "k8s-app=calico-node",
-    Cni.CILIUM_CLUSTERMESH: "k8s-app=clustermesh-apiserver",
-}
 
 
 class KubernetesOutages:
@@ -224,23 +220,25 @@ def with_verified_pods(fleet: Fleet, planner: OutagePlanner) -> OutagePlanner:
 
 def routing_pods(fleet: Fleet, region: str) -> TargetPods:
     """Return calico-node on the region's route reflectors, or its clustermesh-apiserver pods. Raises OutageError."""
-    handle, cni = fleet.cluster(region), fleet.plan.cni
+    handle, selector = fleet.cluster(region), fleet.plan.cni.mesh.route_exchange_selector
+    reflectors: frozenset[str] | None
     with connected(handle, OutageError) as api:
-        pods = api.items("/api/v1/pods", labelSelector=CONTROL_PLANE_SELECTORS[cni])
-        reflectors = _reflectors(api, fleet.plan.region(region)) if cni is Cni.CALICO_BGP else frozenset()
+        pods = api.items("/api/v1/pods", labelSelector=selector)
+        match fleet.plan.cni:
+            case Cni.CALICO_BGP:
+                reflectors = _reflectors(api, fleet.plan.region(region))
+            case Cni.CILIUM_CLUSTERMESH | Cni.NATIVE:
+                reflectors = None
+            case _:
+                assert_never(fleet.plan.cni)
     if not pods:
-        raise OutageError(
-            "the region has no mesh control plane pods", where=region, expected=CONTROL_PLANE_SELECTORS[cni]
-        )
+        raise OutageError("the region has no mesh control plane pods", where=region, expected=selector)
     nodes = grouped((str(pod["metadata"]["namespace"]), pod["spec"].get("nodeName", "")) for pod in pods)
     namespace = _cni_namespace(fleet, region, candidates=set(nodes))
     if fleet.plan.bgp is not BgpTopology.ROUTE_REFLECTORS:  # no node has a special role, so any one will do
         reflectors = frozenset({max(nodes[namespace])})
     return find_targets(
-        handle,
-        namespace,
-        CONTROL_PLANE_SELECTORS[cni],
-        lambda pod: cni is not Cni.CALICO_BGP or pod["spec"].get("nodeName") in reflectors,
+        handle, namespace, selector, lambda pod: reflectors is None or pod["spec"].get("nodeName") in reflectors
     )
 
 
@@ -256,7 +254,7 @@ def _cni_namespace(fleet: Fleet, region: str, *, candidates: set[str]) -> str:
         raise OutageError(
             "cannot identify the mesh control plane pods; nothing was changed",
             where=region,
-            expected=f"pods with {CONTROL_PLANE_SELECTORS[fleet.plan.cni]} in {planned or 'one namespace'}",
+            expected=f"pods with {fleet.plan.cni.mesh.route_exchange_selector} in {planned or 'one namespace'}",
             observed=", ".join(sorted(candidates)),
             remedy="set cni.namespace to the namespace in which the CNI runs",
         )

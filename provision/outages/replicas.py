@@ -15,7 +15,8 @@ from meshproof.kube.errors import ApiError, suppress_status
 from meshproof.kube.objects import uid_of
 from meshproof.kube.reconcilers import require_no_reconciler
 from meshproof.logs import log
-from meshproof.model.disruption import CONTROL_PLANES, TIGERA_OPERATOR
+from meshproof.model.cni import MESHES
+from meshproof.model.disruption import TIGERA_OPERATOR
 from meshproof.model.fleet import ClusterHandle, Fleet
 from meshproof.model.plan import DatabasePlan
 from meshproof.model.preconditions import Established
@@ -170,7 +171,7 @@ def require_named_by_file(fleet: Fleet, workload: RestoreReplicas) -> None:
         named = workload.replicas <= database.replicas_in(region) and _is_database(database, workload)
     else:
         deployments = {database.operator_in(region), (plan.dns.namespace, plan.dns.deployment), TIGERA_OPERATOR}
-        deployments.update(product(mesh_namespaces(plan, region), CONTROL_PLANES.values()))
+        deployments.update(product(mesh_namespaces(plan, region), (mesh.control_plane for mesh in MESHES)))
         named = workload.resource == DEPLOYMENTS and (workload.namespace, workload.name) in deployments
     if not named or workload.replicas < 1:
         raise OutageError(

@@ -40,12 +40,6 @@ lazy from meshproof.provision.outages import Outages
 lazy from meshproof.provision.outages.guard import Guard, OutagePlanner
 lazy from meshproof.provision.progress import Progress
 
-CNI_CAPABILITIES = {
-    Cni.CALICO_BGP: Capability.BGP,
-    Cni.CILIUM_CLUSTERMESH: Capability.CILIUM,
-    Cni.NATIVE: Capability.NATIVE_ROUTING,
-}
-
 
 @dataclass(frozen=True)
 class AttachProvider:
@@ -167,6 +161,16 @@ def cluster_handles(environment: Environment, kubeconfig: Path | None = None) ->
     )
 
 
+def _cni_capability(cni: Cni) -> Capability:
+    match cni:
+        case Cni.CALICO_BGP:
+            return Capability.BGP
+        case Cni.CILIUM_CLUSTERMESH:
+            return Capability.CILIUM
+        case Cni.NATIVE:
+            return Capability.NATIVE_ROUTING
+
+
 def capabilities(environment: Environment) -> frozenset[Capability]:
     """Return the capabilities that the environment file enables. Disruption can be enabled only on the command line."""
     enabled = {
@@ -188,7 +192,7 @@ def capabilities(environment: Environment) -> frozenset[Capability]:
         Capability.NODE_DISRUPTION: "nodes" in environment.shared_disruption,
     }
     return frozenset(
-        {CNI_CAPABILITIES[environment.cni], *(capability for capability, section in enabled.items() if section)}
+        {_cni_capability(environment.cni), *(capability for capability, section in enabled.items() if section)}
     )
 
 

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from ipaddress import IPv4Network
 from itertools import combinations
+from typing import assert_never
 
 from meshproof import ClusterRef, Finding, NodeRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.policy.cluster_dns import DNS_PORT
@@ -40,7 +41,7 @@ from meshproof.model.measurements import format_counts, format_groups, format_va
 from meshproof.model.plan import Cni, Encapsulation, RegionPlan
 from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.subjects import ObjectRef
-from meshproof.model.verdict import Findings, GapReason
+from meshproof.model.verdict import Findings, GapReason, Setting
 from meshproof.suites import skips
 
 DNS_SERVICE = ("kube-system", "kube-dns")
@@ -342,18 +343,27 @@ def _differing_pools(plan: Plan, region: RegionPlan, addressing: Addressing) -> 
     return [pool for pool in enabled if plan.cni is Cni.CALICO_BGP or pool.cidr not in blocks]
 
 
+def _pool_setting(cni: Cni, pool: AddressPool, planned: str) -> Setting | None:
+    match cni:
+        case Cni.CALICO_BGP:
+            path, effect = "spec.cidr", f"is {pool.cidr}, but the environment file has {planned}"
+            if pool.disabled:
+                path, effect = "spec.disabled", f"is true, so no new pod gets an address of {planned}"
+            return calico_setting(pool.region, "IPPool", pool.name, path=path, effect=effect)
+        case Cni.CILIUM_CLUSTERMESH | Cni.NATIVE:
+            return None
+        case _:
+            assert_never(cni)
+
+
 def _differing_pool(plan: Plan, pool: AddressPool) -> Finding:
     cidrs = format_list(plan.region(pool.region).pod_cidrs)
-    path, effect = "spec.cidr", f"is {pool.cidr}, but the environment file has {cidrs}"
-    if pool.disabled:
-        path, effect = "spec.disabled", f"is true, so no new pod gets an address of {cidrs}"
-    setting = calico_setting(pool.region, "IPPool", pool.name, path=path, effect=effect)
     return Finding(
         ObjectRef(pool.region, f"pool {pool.name}, {pool.cidr}"),
         f"an enabled pool in {cidrs}",
         "disabled" if pool.disabled else f"outside the pod CIDR {cidrs}",
         layer=Layer.AVAILABILITY if pool.disabled else None,
-        setting=setting if plan.cni is Cni.CALICO_BGP else None,
+        setting=_pool_setting(plan.cni, pool, cidrs),
         advice=NextCheck(
             f"Find out whether the pool {pool.name} of {pool.region} or `regions[].pod_cidr` in the environment file "
             "was changed. Until they agree, a new pod there may get no planned address."

@@ -6,6 +6,7 @@ The datastore is what remote clusters read: the Cluster Mesh kvstore (Cilium) or
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
+from typing import assert_never
 
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
 from meshproof.analysis.certificate_renewal import min_leaf_validity
@@ -39,8 +40,6 @@ _UNTRUSTED = {
     CredentialKind.UNTRUSTED: "with a certificate from an untrusted CA",
     CredentialKind.PLAINTEXT: "without TLS",
 }
-
-_CHECK_RENEWAL = NextCheck("Check the clocks, and what is to renew the Secret clustermesh-apiserver-server-cert.")
 
 _NO_EMBEDDED_ETCD = skips.not_applicable_if(
     lambda plan: not plan.has_embedded_etcd, "the design has no k3s with embedded etcd (embedded_etcd)"
@@ -265,8 +264,18 @@ def _invalid_dates(plan: Plan, certificates: Iterable[DatastoreCertificate]) -> 
                 problem,
                 cause="it was not renewed, or a clock is wrong; open connections hide that until a client reconnects",
                 effects=None if certificate.out_of_date else (),
-                advice=_CHECK_RENEWAL if plan.cni is Cni.CILIUM_CLUSTERMESH else None,
+                advice=_renewal_advice(plan.cni),
             )
+
+
+def _renewal_advice(cni: Cni) -> NextCheck | None:
+    match cni:
+        case Cni.CILIUM_CLUSTERMESH:
+            return NextCheck("Check the clocks, and what is to renew the Secret clustermesh-apiserver-server-cert.")
+        case Cni.CALICO_BGP | Cni.NATIVE:
+            return None
+        case _:
+            assert_never(cni)
 
 
 def _date_problem(plan: Plan, certificate: DatastoreCertificate) -> str:

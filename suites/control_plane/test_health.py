@@ -82,7 +82,6 @@ CALICO_DATA_PATH = ("calico-node", "calico-typha")
 CONTROLLER_EFFECTS = ("MESH-CP-011", "MESH-CP-018", "NET-ROUTE-017", "NET-POD-011")
 """What a CNI's controllers can affect: federated Services, and the release of addresses and blocks."""
 
-PLUGIN_NAMES = {Cni.CALICO_BGP: "Calico", Cni.CILIUM_CLUSTERMESH: "Cilium", Cni.NATIVE: "the native CNI"}
 OVERLAY_PLUGINS = frozenset({"Canal", "Flannel", "Kube-OVN", "Weave Net"})
 """Plugins that conflict with native routing. The others may be the native CNI, or only enforce NetworkPolicy."""
 
@@ -337,7 +336,7 @@ def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Compo
         devices = (name for datapath in observed.values() for name in datapath.foreign_devices)
         measured = format_values(devices, "foreign devices:")
     return conclude(
-        expected=f"{PLUGIN_NAMES[plan.cni]} is the only CNI plugin on every node",
+        expected=f"{plan.cni.traits.title} is the only CNI plugin on every node",
         examined=len(examined),
         what="nodes",
         measured=measured,
@@ -366,7 +365,7 @@ def _foreign_cni_pods(plan: Plan, inventory: Inventory) -> Iterator[Finding]:
         plugin = cni_plugin_of(pod)
         if plugin is None:
             continue
-        conflicts = plugin in OVERLAY_PLUGINS if plan.cni is Cni.NATIVE else plugin != PLUGIN_NAMES[plan.cni]
+        conflicts = plugin in OVERLAY_PLUGINS if plan.cni is Cni.NATIVE else plugin != plan.cni.traits.title
         if conflicts:
             yield Finding(
                 f"pod {pod.namespace}/{pod.name} on " + NodeRef(pod.region, pod.node or "no node"),

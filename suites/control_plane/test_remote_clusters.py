@@ -4,6 +4,7 @@ import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
+from typing import assert_never
 
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, Subject, not_tested, requirement
 from meshproof.analysis.cni_state import (
@@ -128,9 +129,19 @@ def test_remote_clusters_are_configured(plan: Plan, federation: Federation) -> V
 
 def _unconfigured_clusters(plan: Plan, region: RegionPlan, names: set[str]) -> Iterator[Finding]:
     for name in sorted(names):
-        cause = f"it has no RemoteClusterConfiguration for {name}" if plan.cni is Cni.CALICO_BGP else None
+        cause = _why_unconfigured(plan.cni, name)
         expected, remote = f"a configuration for {name}", regions_by_mesh_name(plan)[name].name
         yield Finding(ClusterRef(region.name), expected, f"{name} is not configured", cause=cause, lacks=remote)
+
+
+def _why_unconfigured(cni: Cni, name: str) -> str | None:
+    match cni:
+        case Cni.CALICO_BGP:
+            return f"it has no RemoteClusterConfiguration for {name}"
+        case Cni.CILIUM_CLUSTERMESH | Cni.NATIVE:
+            return None
+        case _:
+            assert_never(cni)
 
 
 def _unplanned_clusters(

@@ -295,8 +295,10 @@ def _is_unused(plan: Plan, pool: AddressPool) -> bool:
 
 def _masqueraded_pod_cidrs(plan: Plan, addressing: Addressing) -> list[Finding]:
     """Return findings for remote pod CIDRs that are subject to SNAT. Calico exempts only destinations in an IPPool."""
+    if plan.cni is not Cni.CALICO_BGP:
+        return []
     findings = []
-    for region, other in plan.ordered_pairs() if plan.cni is Cni.CALICO_BGP else ():
+    for region, other in plan.ordered_pairs():
         pools = [pool for pool in addressing.pools if pool.region == region.name]
         exempt = all(covers(collapse_addresses(pool.cidr for pool in pools), cidr) for cidr in other.pod_cidrs)
         if any(pool.nat_outgoing for pool in pools) and not exempt:

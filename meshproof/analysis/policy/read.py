@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address, ip_address
 from itertools import chain
-from typing import Any
+from typing import Any, assert_never
 
 from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.policy.model import (
@@ -79,7 +79,6 @@ ENFORCED: Mapping[Engine, frozenset[PolicyKind]] = {
 }
 """The kinds that are read for each engine. `why_ignored` has the exceptions among the `TIERED_KINDS`."""
 
-ENGINES = {Cni.CALICO_BGP: Engine.CALICO, Cni.CILIUM_CLUSTERMESH: Engine.CILIUM}
 AGENTS = {"calico-node": Engine.CALICO, "canal": Engine.CALICO, "cilium": Engine.CILIUM}
 """The engine of a hostNetwork pod, by its label `k8s-app`."""
 
@@ -140,7 +139,7 @@ def _as_mapping(value: Any) -> Mapping[str, Any]:
 @cached_on_facts
 def snapshot_of(policies: Policies, plan: Plan) -> PolicySnapshot:
     """Build a `PolicySnapshot` from observed facts. Clusters are named after regions."""
-    engine = ENGINES.get(plan.cni) or _running_engine(policies, plan)
+    engine = engine_of(plan.cni) or _running_engine(policies, plan)
     objects = [
         ApiObject(policy.region, json.loads(policy.document), rejection=policy.rejection) for policy in policies.objects
     ]
@@ -391,11 +390,24 @@ def _ports(ports: Iterable[tuple[str, str, int]]) -> tuple[tuple[str, Protocol, 
     )
 
 
+def engine_of(cni: Cni) -> Engine | None:
+    """Return the policy engine that comes with a CNI; None if any may run."""
+    match cni:
+        case Cni.CALICO_BGP:
+            return Engine.CALICO
+        case Cni.CILIUM_CLUSTERMESH:
+            return Engine.CILIUM
+        case Cni.NATIVE:
+            return None
+        case _:
+            assert_never(cni)
+
+
 def _options(policies: Policies, plan: Plan) -> EngineOptions:
     """Return the policy engine's settings that apply to the whole mesh."""
     return EngineOptions(
         federation=any(remote.source == "federation" for remote in policies.remotes),
-        meshed=plan.cni is not Cni.NATIVE,
+        meshed=plan.cni.has_mesh,
         pod_cidrs=tuple(map(str, plan.pod_cidrs)),
         cluster_names={region.name: region.cluster_name for region in plan.regions if region.cluster_name},
     )

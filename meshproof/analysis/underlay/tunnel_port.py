@@ -1,9 +1,11 @@
 """Find the settings, such as the UDP port, in which the two ends of a tunnel disagree."""
 
 from collections.abc import Iterable, Iterator, Sequence
+from typing import assert_never
 
 from meshproof.analysis.routing.settings import calico_setting
 from meshproof.model.advice import NextCheck
+from meshproof.model.cni import CILIUM
 from meshproof.model.facts import Datapath, Inventory, TunnelInterface
 from meshproof.model.facts.findings import describe_nodes
 from meshproof.model.formatting import grouped
@@ -24,17 +26,23 @@ def unplanned_tunnel_port(plan: Plan, tunnels: Iterable[Datapath | TunnelInterfa
         return None
     region, port = min(deviating)
     effect = f"gives the tunnel UDP port {port}, but other clusters use {planned}"
-    if plan.cni is Cni.CALICO_BGP:
-        return calico_setting(region, "FelixConfiguration", "default", path="spec.vxlanPort", effect=effect)
-    return Setting(
-        region,
-        "ConfigMap",
-        "cilium-config",
-        path="data.tunnel-port",
-        effect=effect,
-        resources=("configmap",),
-        namespace=plan.cni_settings.namespace or "kube-system",
-    )
+    match plan.cni:
+        case Cni.CALICO_BGP:
+            return calico_setting(region, "FelixConfiguration", "default", path="spec.vxlanPort", effect=effect)
+        case Cni.CILIUM_CLUSTERMESH:
+            return Setting(
+                region,
+                "ConfigMap",
+                "cilium-config",
+                path="data.tunnel-port",
+                effect=effect,
+                resources=("configmap",),
+                namespace=plan.cni_settings.namespace or CILIUM.namespace,
+            )
+        case Cni.NATIVE:
+            return None
+        case _:
+            assert_never(plan.cni)
 
 
 def differing_settings(plan: Plan, inventory: Inventory, datapaths: Sequence[Datapath]) -> Iterator[Finding]:
@@ -42,9 +50,10 @@ def differing_settings(plan: Plan, inventory: Inventory, datapaths: Sequence[Dat
 
     The right value is the planned one if a node has it, and otherwise the most common one.
     """
-    port_key = "`vxlanPort` in FelixConfiguration" if plan.cni is Cni.CALICO_BGP else "`tunnel-port` in cilium-config"
+    if not plan.cni.has_mesh:
+        return
     comparisons = (
-        ("port", "UDP port", plan.tunnel_port, port_key),
+        ("port", "UDP port", plan.tunnel_port, plan.cni.mesh.tunnel_port_setting),
         ("vni", "VNI", None, "`vxlanVNI` in FelixConfiguration"),
         ("encryption", "encryption", plan.cni_settings.encryption.value, "the Helm values `encryption.*`"),
     )

@@ -6,6 +6,7 @@ A setting of one cluster can be a mistake, so the network is evidence only where
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Network
+from typing import assert_never
 
 from meshproof.analysis.dns.forwarding import planned_forwards
 from meshproof.analysis.formation.members import count_planned_nodes, has_primary, region_of_node
@@ -148,14 +149,19 @@ class MeshExtent:
 
     def _is_unpeered(self, region: RegionPlan) -> bool:
         """Return whether every reachable cluster is known to have remote peers, and none of them in the region."""
-        if self.plan.cni is Cni.CALICO_BGP:
-            # A peer outside the other regions can be a router that leads to this one.
-            others = [cidr for other in self.plan.others(region.name) for cidr in other.node_cidrs]
-            peers = [
-                (peering.region, not any(peering.peer_ip in cidr for cidr in others))
-                for peering in (self.configuration.peerings if self.configuration else ())
-                if peering.peer_ip
-            ]
-        else:
-            peers = [(source, name == mesh_name(region)) for source, name in self._remote_clusters()]
+        match self.plan.cni:
+            case Cni.CALICO_BGP:
+                # A peer outside the other regions can be a router that leads to this one.
+                others = [cidr for other in self.plan.others(region.name) for cidr in other.node_cidrs]
+                peers = [
+                    (peering.region, not any(peering.peer_ip in cidr for cidr in others))
+                    for peering in (self.configuration.peerings if self.configuration else ())
+                    if peering.peer_ip
+                ]
+            case Cni.CILIUM_CLUSTERMESH:
+                peers = [(source, name == mesh_name(region)) for source, name in self._remote_clusters()]
+            case Cni.NATIVE:
+                peers = []
+            case _:
+                assert_never(self.plan.cni)
         return bool(self._in_every_cluster(peers)) and not any(may_lead_there for _, may_lead_there in peers)

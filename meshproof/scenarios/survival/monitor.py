@@ -9,6 +9,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import timedelta
 from itertools import zip_longest
+from typing import assert_never
 
 from meshproof.analysis.dns.zones import domain_owner, headless_name, zone_of
 from meshproof.analysis.formation.members import database_of
@@ -222,9 +223,16 @@ class ProbeMonitor:
 
     def _sample_routes(self, region: str) -> None:
         plan = self._clusters.fleet.plan
-        read = {Cni.CALICO_BGP: routed_prefixes, Cni.CILIUM_CLUSTERMESH: tunnelled_prefixes}[plan.cni]
-        at = time.monotonic()
-        prefixes = read(self._clusters.cluster(region), self._hosts[region], plan)
+        cluster, host, at = self._clusters.cluster(region), self._hosts[region], time.monotonic()
+        match plan.cni:
+            case Cni.CALICO_BGP:
+                prefixes = routed_prefixes(cluster, host, plan)
+            case Cni.CILIUM_CLUSTERMESH:
+                prefixes = tunnelled_prefixes(cluster, host, plan)
+            case Cni.NATIVE:
+                raise LookupError("with native routing, nodes have no routes to other regions")
+            case _:
+                assert_never(plan.cni)
 
         def count_routes(remote: RegionPlan) -> int:
             return sum(covers(remote.pod_cidrs, prefix) for prefix in prefixes)

@@ -5,13 +5,13 @@ from ipaddress import IPv4Network
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
+from meshproof.model.cni import CALICO
 from meshproof.model.facts import Addressing, AddressPool, Gap, IpamBlock
 from meshproof.probes.observers.observer import merge_regions
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import api_version_of, calico_group, calico_objects
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
-DEFAULT_BLOCK_SIZE = 26
 VIRTUAL = "virtual"
 MODES = {"Always": "always", "CrossSubnet": "cross-subnet", "Never": "never"}
 
@@ -62,7 +62,7 @@ def read_pool(region: str, item: KubeObject, blocks: Sequence[IpamBlock] = ()) -
         nat_outgoing=bool(spec.get("natOutgoing")),
         encapsulation=encapsulation,
         encapsulation_mode=MODES.get(mode, mode),
-        block_size=spec.get("blockSize") or DEFAULT_BLOCK_SIZE,
+        block_size=spec.get("blockSize") or CALICO.block_size,
         load_balancer=load_balancer,
         api_version=api_version_of(item),
         resource_version=item["metadata"].get("resourceVersion", ""),

@@ -10,16 +10,16 @@ from http import HTTPStatus
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import suppress_status
 from meshproof.model.availability import quoted
+from meshproof.model.cni import CALICO, VXLAN_PORT
 from meshproof.model.facts import AddressPool, Component, Components, Datapath, Gap, NetworkDevice
 from meshproof.model.fleet import Capability
-from meshproof.model.plan import VXLAN_PORT
 from meshproof.probes.observers.calico.addressing import read_pool
 from meshproof.probes.observers.calico.configuration import felix_environment
 from meshproof.probes.observers.control_plane.workloads import read_workload
 from meshproof.probes.observers.routing.kernel import NO_TABLE, observe_kernels
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import calico_agents, calico_group, calico_namespace, calico_objects
-from meshproof.probes.runtime.permissions import CALICO_WORKLOADS, OPERATOR_GROUP
+from meshproof.probes.runtime.permissions import OPERATOR_GROUP
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 TUNNELS = {("vxlan", "vxlan.calico"): "vxlan", ("ipip", "tunl0"): "ipip"}
@@ -80,8 +80,8 @@ def with_vxlan_settings(datapath: Datapath, specs: Mapping[str, KubeObject], pod
 
 def _observe(cluster: Cluster) -> tuple[list[Component], list[AddressPool]]:
     components = [read_tigera_status(cluster.region, item) for item in _tigera_statuses(cluster)]
-    namespace = calico_namespace(cluster) or "calico-system"
-    for plural, name in CALICO_WORKLOADS:
+    namespace = calico_namespace(cluster) or CALICO.namespace
+    for plural, name in CALICO.workload_resources:
         with suppress_status(HTTPStatus.NOT_FOUND):  # Typha is optional, for example; MESH-CP-001 compares the clusters
             item = cluster.get(f"/apis/apps/v1/namespaces/{namespace}/{plural}/{name}")
             components.append(read_workload(cluster.region, plural, item))

@@ -7,6 +7,7 @@ from ipaddress import IPv4Address, IPv4Network
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import parse_ipv4
+from meshproof.model.cni import CILIUM
 from meshproof.model.facts import Addressing, AddressPool, Gap, IpamBlock
 from meshproof.model.plan import RegionPlan
 from meshproof.probes.observers.cilium.api import cilium_objects, config_map
@@ -16,7 +17,6 @@ from meshproof.probes.runtime.permissions import CILIUM_CONFIG
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 POOL_KEY, SIZE_KEY = "cluster-pool-ipv4-cidr", "cluster-pool-ipv4-mask-size"
-DEFAULT_BLOCK_SIZE = 24
 CLUSTER_POOL, MULTI_POOL = "cluster-pool", "multi-pool"
 POD_CIDR_MODES = (CLUSTER_POOL, "cluster-pool-v2beta", "kubernetes")
 PER_ADDRESS_MODES = ("eni", "azure", "alibabacloud", "crd")
@@ -71,7 +71,7 @@ def ipam_mode(config: dict[str, str]) -> str:
 def read_pools(region: str, config: dict[str, str], blocks: Iterable[IpamBlock] = ()) -> tuple[AddressPool, ...]:
     """Return Cilium's IPv4 pools: those in cilium-config in cluster-pool mode, and otherwise one per IPAM block."""
     if ipam_mode(config).startswith(CLUSTER_POOL):
-        texts, size = config.get(POOL_KEY, "").replace(",", " ").split(), config.get(SIZE_KEY) or DEFAULT_BLOCK_SIZE
+        texts, size = config.get(POOL_KEY, "").replace(",", " ").split(), config.get(SIZE_KEY) or CILIUM.block_size
         pools = [(POOL_KEY, IPv4Network(text), int(size)) for text in texts if ":" not in text]
     else:
         pools = [(block.pool or f"node/{block.node}", block.cidr, block.cidr.prefixlen) for block in blocks]

@@ -7,10 +7,10 @@ from meshproof.analysis.parsers.cilium import AgentStatus, parse_status
 from meshproof.analysis.parsers.images import image_tag
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.objects import is_ready
+from meshproof.model.cni import CILIUM, CILIUM_VXLAN_PORT, GENEVE_PORT
 from meshproof.model.facts import Component, Components, Datapath, Gap, NetworkDevice
 from meshproof.model.fleet import Capability
 from meshproof.model.formatting import grouped
-from meshproof.model.plan import CILIUM_VXLAN_PORT, GENEVE_PORT
 from meshproof.probes.observers.cilium.addressing import encapsulation_of
 from meshproof.probes.observers.cilium.api import STATUS, all_agents, config_map, query_agents
 from meshproof.probes.observers.control_plane.workloads import observe_workload
@@ -18,10 +18,9 @@ from meshproof.probes.observers.observer import node_results
 from meshproof.probes.observers.routing.kernel import NO_TABLE, observe_kernels
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod, cilium_namespace
-from meshproof.probes.runtime.permissions import CILIUM_CONFIG, CILIUM_DAEMON_SET, CILIUM_DEPLOYMENTS
+from meshproof.probes.runtime.permissions import CILIUM_CONFIG
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
-WORKLOADS = (("daemonsets", CILIUM_DAEMON_SET), *(("deployments", name) for name in CILIUM_DEPLOYMENTS))
 DEFAULT_TUNNEL_PORTS = {"vxlan": CILIUM_VXLAN_PORT, "geneve": GENEVE_PORT}
 HEALTHY_STATES = ("Ok", "Disabled")
 FOREIGN_DEVICE = re.compile(
@@ -63,7 +62,7 @@ def observe_components(clusters: Clusters, probe_set: ProbeSet) -> Components:
 
 def _observe(cluster: Cluster) -> tuple[list[Component], dict[str, str]]:
     namespace = cilium_namespace(cluster)
-    workloads = [observe_workload(cluster, namespace, plural, name) for plural, name in WORKLOADS]
+    workloads = [observe_workload(cluster, namespace, plural, name) for plural, name in CILIUM.workload_resources]
     return workloads, config_map(cluster, CILIUM_CONFIG)
 
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from http import HTTPStatus
 from itertools import product
-from typing import Any
+from typing import Any, assert_never
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError
@@ -21,7 +21,6 @@ from meshproof.probes.runtime.permissions import (
     CALICO_GROUPS,
     CILIUM_CONFIG,
     CILIUM_GROUP,
-    CNI_GROUPS,
     OTHER_POLICIES,
     RbacRule,
     RbacScope,
@@ -85,15 +84,22 @@ def _all_rules(scope: RbacScope) -> Iterator[RbacRule]:
     yield from _with_tiers("list", resources, purpose)
     yield RbacRule("get", CALICO_GROUPS[1], "tiers", None, purpose)
     settings = "to read the settings of the policy engine"
-    if scope.cni is Cni.CALICO_BGP:
-        yield RbacRule("get", "", "pods/log", scope.cni_namespace, "to read remote cluster status from Typha's log")
-    else:
-        yield RbacRule("list", CILIUM_GROUP, "ciliumnodeconfigs", None, settings)
-    if scope.cni is Cni.NATIVE:
-        yield from (RbacRule("list", group, "felixconfigurations", None, settings) for group in CALICO_GROUPS)
-        yield RbacRule("get", "", "configmaps", None, settings, CILIUM_CONFIG)
+    node_configs = RbacRule("list", CILIUM_GROUP, "ciliumnodeconfigs", None, settings)
+    match scope.cni:
+        case Cni.CALICO_BGP:
+            groups = CALICO_GROUPS
+            yield RbacRule("get", "", "pods/log", scope.cni_namespace, "to read remote cluster status from Typha's log")
+        case Cni.CILIUM_CLUSTERMESH:
+            groups = (CILIUM_GROUP,)
+            yield node_configs
+        case Cni.NATIVE:  # either may enforce policy
+            groups = (*CALICO_GROUPS, CILIUM_GROUP)
+            yield node_configs
+            yield from (RbacRule("list", group, "felixconfigurations", None, settings) for group in CALICO_GROUPS)
+            yield RbacRule("get", "", "configmaps", None, settings, CILIUM_CONFIG)
+        case _:
+            assert_never(scope.cni)
     if scope.has(Capability.POLICY_UPDATES):
-        groups = {group for cni, served in CNI_GROUPS.items() if scope.cni in (cni, Cni.NATIVE) for group in served}
         own = [(group, kind) for group, kind in of_cnis if group in groups and kind in RESUBMITTED.values()]
         yield from _with_tiers("update", [*built_in, *own], "to validate policies with a server-side dry run")
 

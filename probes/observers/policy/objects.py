@@ -15,7 +15,7 @@ from meshproof.analysis.policy.cluster_dns import KUBE_PROXY_REPLACEMENT
 from meshproof.analysis.policy.conformance.observed import database_pods
 from meshproof.analysis.policy.conformance.scope import restrict_policies
 from meshproof.analysis.policy.model import Engine
-from meshproof.analysis.policy.read import AGENTS, rejection_of
+from meshproof.analysis.policy.read import AGENTS, engine_of, rejection_of
 from meshproof.analysis.policy.settings import CILIUM_SETTINGS, DELEGATED_VERIFICATION, FELIX_SETTINGS
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject
@@ -253,7 +253,7 @@ def _read_settings(cluster: Cluster, cni: Cni) -> Iterator[tuple[str, str, str]]
     """
     agents: dict[Engine, list[KubeObject]] = {engine: [] for engine in Engine}
     for name, engine in AGENTS.items():
-        if cni is Cni.NATIVE or (cni is Cni.CALICO_BGP) == (engine is Engine.CALICO):
+        if engine_of(cni) in (engine, None):
             pods = cluster.items("/api/v1/pods", labelSelector=f"k8s-app={name}")
             agents[engine] += (pod["spec"]["containers"][0] for pod in pods if pod["spec"].get("hostNetwork"))
     settings: dict[str, str] = {}

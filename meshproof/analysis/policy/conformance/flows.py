@@ -262,9 +262,16 @@ def not_denied_finding(group: list[ObservedFlow], predictor: PolicyPredictor) ->
     if predictor.decide(example) is None:
         return finding
     if predictor.disagrees(example):
-        cause = f"{_AUDITED}, {_NOT_ENFORCED}" if predictor.plan.cni is Cni.CILIUM_CLUSTERMESH else _NOT_ENFORCED
-        return replace(finding, cause=cause, advice=_ENFORCE)
+        return replace(finding, cause=_why_not_enforced(predictor.plan.cni), advice=_ENFORCE)
     return replace(finding, cause=_TOO_PERMISSIVE, setting=predictor.allowing_setting(example))
+
+
+def _why_not_enforced(cni: Cni) -> str:
+    match cni:
+        case Cni.CILIUM_CLUSTERMESH:
+            return f"{_AUDITED}, {_NOT_ENFORCED}"
+        case Cni.CALICO_BGP | Cni.NATIVE:
+            return _NOT_ENFORCED
 
 
 def inconclusive_finding(group: list[ObservedFlow]) -> Finding:

@@ -26,14 +26,12 @@ from meshproof.analysis.underlay.security_groups.flow_sets import (
     icmp_detail,
     union,
 )
+from meshproof.model.cni import CILIUM_VXLAN_PORT, GENEVE_PORT, VXLAN_PORT
 from meshproof.model.facts import CloudNetworks, Instance, Inventory, PortRole, SecurityGroup, SecurityRule
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
 from meshproof.model.plan import (
-    CILIUM_VXLAN_PORT,
-    GENEVE_PORT,
-    VXLAN_PORT,
     DatabasePlan,
     Encapsulation,
     Encryption,
@@ -233,8 +231,9 @@ def encryption_ingress(plan: Plan) -> list[RequiredIngress]:
 
     The tunnel is needed because Cilium before 1.18 sends ESP inside it.
     """
-    nodes, port = plan.node_cidrs, plan.wireguard_port
+    nodes = plan.node_cidrs
     if plan.cni_settings.encryption is Encryption.WIREGUARD:
+        port = plan.wireguard_port
         return [RequiredIngress(region.name, "WireGuard", flows(nodes, UDP, (port, port))) for region in plan.regions]
     return [RequiredIngress(region.name, "IPsec", flows(nodes, ESP)) for region in plan.regions] + tunnel_ingress(plan)
 

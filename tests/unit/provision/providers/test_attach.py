@@ -26,7 +26,7 @@ from meshproof.model.fleet import Capability, DatabaseAccess, Fleet, VantageKind
 from meshproof.model.plan import Cni
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.errors import ProvisionError, UnreachableError
-from meshproof.provision.identity import CNI_GROUPS, REMOTE_CLUSTER_PATHS
+from meshproof.provision.identity import REMOTE_CLUSTER_PATHS
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.provider import allow_disruption, provider_for
 from meshproof.provision.providers.lab import lab_environment
@@ -54,7 +54,7 @@ class FakeApiServer:
             routes = {
                 "/api/v1/namespaces/kube-system": (status, {"metadata": {"uid": uid}}),
                 "/version": (200, {"gitVersion": version}),
-                f"/apis/{group or CNI_GROUPS[cni][0]}": (200, {"kind": "APIResourceList"}),
+                f"/apis/{group or cni.traits.api_versions[0]}": (200, {"kind": "APIResourceList"}),
                 "/api/v1/nodes": (nodes_status, {"items": [_node(uid)]}),
             }
             if remote_cluster:
