@@ -18,7 +18,8 @@ from meshproof.lab.access import LabAccess, environment
 from meshproof.lab.runtime.namespace_exec import command_at
 from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.topology import LabNode, LabTopology
-from meshproof.model.plan import Cni, Plan
+from meshproof.model.cni import Cni
+from meshproof.model.plan import Plan
 from meshproof.polling import poll
 from meshproof.provision.errors import ProvisionError
 

@@ -26,8 +26,8 @@ from meshproof.lab.runtime.stages import Stage, milestones
 from meshproof.lab.runtime.supervisor import DETACH, ContainerConfig
 from meshproof.lab.state import DEAD, Lab, LabState, write_state
 from meshproof.lab.topology import LabTopology, with_real_cni
+from meshproof.model.cni import Cni
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
-from meshproof.model.plan import Cni
 from meshproof.paths import IMPORT_ROOT
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.files import write_secret

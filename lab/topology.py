@@ -12,6 +12,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from itertools import combinations
 from typing import Any, cast
 
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
 from meshproof.model.flows import DeclaredFlow
 from meshproof.model.plan import (
@@ -21,12 +22,10 @@ from meshproof.model.plan import (
     AllowedFlow,
     Budgets,
     Cloud,
-    Cni,
     CniSettings,
     DatabasePlan,
     DnsPlan,
     EgressTarget,
-    Encapsulation,
     Engine,
     Plan,
     PolicyPlan,

@@ -15,9 +15,9 @@ from meshproof.kube.errors import ApiError, ProbeError, suppress_status
 from meshproof.kube.mounted_secrets import required_secrets
 from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.logs import ignore_errors
-from meshproof.model.cni import CALICO, CILIUM
+from meshproof.model.cni import CALICO, CILIUM, Cni
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
-from meshproof.model.plan import CLIENT, DATABASE, Cni
+from meshproof.model.plan import CLIENT, DATABASE
 from meshproof.probes.observers.observer import families
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic

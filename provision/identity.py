@@ -10,8 +10,8 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError, suppress_status
 from meshproof.kube.nodes import list_nodes
 from meshproof.logs import ignore_errors
+from meshproof.model.cni import Cni
 from meshproof.model.fleet import ClusterHandle
-from meshproof.model.plan import Cni
 from meshproof.provision.connection import connected
 from meshproof.provision.errors import CompoundError, ProvisionError, UnreachableError
 

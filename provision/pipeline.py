@@ -6,8 +6,9 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
 
+from meshproof.model.cni import Cni
 from meshproof.model.fleet import ClusterHandle
-from meshproof.model.plan import CloudOutageSettings, Cni
+from meshproof.model.plan import CloudOutageSettings
 from meshproof.provision.addons.stage import (
     check_design,
     install_addons,

@@ -10,7 +10,8 @@ from unittest.mock import patch
 import yaml
 
 from meshproof.lab import topology
-from meshproof.model.plan import CniSettings, Encapsulation, PolicyPlan
+from meshproof.model.cni import Encapsulation
+from meshproof.model.plan import CniSettings, PolicyPlan
 from tests.paths import ROOT
 
 

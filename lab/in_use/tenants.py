@@ -14,7 +14,7 @@ from meshproof.lab.cluster.verifier import probe_policies
 from meshproof.lab.kube.objects import KubeObject
 from meshproof.lab.kubeadm.readiness import SCALED_TO_ZERO
 from meshproof.lab.topology import LabRegion, LabTopology
-from meshproof.model.plan import Cni
+from meshproof.model.cni import Cni
 
 SHOP = "shop"
 ANALYTICS = "analytics"

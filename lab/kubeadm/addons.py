@@ -18,8 +18,8 @@ from meshproof.lab.kubeadm.settings import KubeadmSettings
 from meshproof.lab.runtime.kernel import supports_tcp_md5
 from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.topology import LabTopology
+from meshproof.model.cni import Cni
 from meshproof.model.fleet import ClusterHandle
-from meshproof.model.plan import Cni
 from meshproof.provision.addons import calico, cilium, cockroachdb
 from meshproof.provision.addons.cluster import Chart
 from meshproof.provision.addons.stage import install_addons

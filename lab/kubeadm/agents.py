@@ -21,7 +21,7 @@ from meshproof.lab.runtime import netns
 from meshproof.lab.runtime.identities import ADMIN, ApiIdentity, ClusterPki
 from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.topology import API_SERVER_PORT, INTERNET, LabRegion, LabTopology
-from meshproof.model.plan import Cni
+from meshproof.model.cni import Cni
 
 _CHUNK_BYTES = 1 << 18
 _KEEPALIVE = (

@@ -13,8 +13,8 @@ from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.runtime.stages import Stage
 from meshproof.lab.runtime.supervisor import ContainerConfig, StartError, Supervisor
 from meshproof.lab.topology import INTERNET, LabNode, LabRegion
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.fleet import LAB_LABEL
-from meshproof.model.plan import Cni, Encapsulation
 from meshproof.provision.bootstrap.cluster import bootstrap
 from meshproof.provision.bootstrap.ssh import RemoteHost
 from meshproof.provision.cluster_spec import ClusterSpec

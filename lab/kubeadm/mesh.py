@@ -31,7 +31,7 @@ from meshproof.lab.runtime import netns
 from meshproof.lab.runtime.identities import ADMIN, ApiIdentity
 from meshproof.lab.runtime.paths import host_tree
 from meshproof.lab.topology import LabNode, LabRegion, LabTopology
-from meshproof.model.plan import Cni
+from meshproof.model.cni import Cni
 from meshproof.provision.lab_options import PolicyPeers
 
 log = logging.getLogger(__name__)

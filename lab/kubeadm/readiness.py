@@ -29,7 +29,8 @@ from meshproof.lab.runtime import netns
 from meshproof.lab.runtime.kernel import KernelError
 from meshproof.lab.runtime.paths import LabFolder, host_tree
 from meshproof.lab.topology import API_SERVER_PORT, EGRESS, LabNode, LabRegion, LabTopology
-from meshproof.model.plan import DATABASE, Cni
+from meshproof.model.cni import Cni
+from meshproof.model.plan import DATABASE
 from meshproof.polling import poll
 from meshproof.provision.lab_options import PolicyPeers
 

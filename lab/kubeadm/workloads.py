@@ -25,7 +25,7 @@ from meshproof.lab.kubeadm import mesh, network_policy, operator
 from meshproof.lab.runtime.namespace_exec import command_at
 from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.topology import LabRegion, LabTopology
-from meshproof.model.plan import Cni
+from meshproof.model.cni import Cni
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.steps import Step, StepContext, StepRunner

@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network
 
 from meshproof.lab.topology import ADMIN_ADDRESS, AZURE, CILIUM_PORT, INTERNET, VXLAN_PORT, LabRegion, LabTopology
+from meshproof.model.cni import Cni
 from meshproof.model.facts import SecurityGroup, SecurityRule
-from meshproof.model.plan import Cni
 
 SUBNET_BRIDGE = "subnet"
 """The router's bridge that connects the region's nodes."""

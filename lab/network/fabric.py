@@ -22,7 +22,7 @@ from meshproof.lab.topology import (
     LabRegion,
     LabTopology,
 )
-from meshproof.model.plan import Encapsulation
+from meshproof.model.cni import Encapsulation
 
 NODE_INTERFACE = "eth0"
 

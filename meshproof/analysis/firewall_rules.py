@@ -2,8 +2,9 @@
 
 from collections.abc import Iterable
 
+from meshproof.model.cni import Encapsulation, Encryption
 from meshproof.model.formatting import format_list, grouped
-from meshproof.model.plan import Encapsulation, Encryption, Plan
+from meshproof.model.plan import Plan
 
 BGP, ALL_TRAFFIC = "TCP 179", "all traffic"
 

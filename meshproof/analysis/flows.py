@@ -10,13 +10,14 @@ from meshproof.analysis.policy.conformance.predicted import USE_REAL_PODS, Polic
 from meshproof.analysis.policy.conformance.required import required_connections
 from meshproof.analysis.policy.probe_policies import is_probe_policy
 from meshproof.analysis.trace import analyse_trace
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import Participant, PeerKind, Policies, ProbeOutcome, forwards
 from meshproof.model.facts.flows import LOST_HANDSHAKES, FlowAttempt, Flows
 from meshproof.model.facts.trace import Trace
 from meshproof.model.flows import DeclaredFlow
 from meshproof.model.formatting import qualify_name
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.plan import Plan
 from meshproof.model.verdict import Outcome
 
 _ANSWERS = (ProbeOutcome.OPEN, ProbeOutcome.REFUSED)

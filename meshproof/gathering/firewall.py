@@ -12,9 +12,9 @@ from meshproof.analysis.formation.connections import client_ports
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors, log
+from meshproof.model.cni import Cni
 from meshproof.model.facts import ProbeOutcome
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.plan import Cni
 from meshproof.probes.database.factory import open_database
 from meshproof.probes.messages import BatchSpec, Target
 from meshproof.probes.observers.database_pods import list_members

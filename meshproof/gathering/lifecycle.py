@@ -17,9 +17,10 @@ from meshproof.kube.objects import is_ready
 from meshproof.kube.pod_status import pod_problem
 from meshproof.kube.pods import has_terminated, pull_failure
 from meshproof.model.changes import Dependency
+from meshproof.model.cni import Cni
 from meshproof.model.disruption import TIGERA_OPERATOR
 from meshproof.model.flows import FlowEnd
-from meshproof.model.plan import Cni, Plan
+from meshproof.model.plan import Plan
 from meshproof.probes.runtime.deploy import PROBE_ROLES, ipv4_of, restart_count
 from meshproof.probes.runtime.permissions import CALICO_NAMESPACES
 from meshproof.probes.runtime.workloads import has_role

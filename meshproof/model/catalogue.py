@@ -12,9 +12,9 @@ from typing import Any
 import yaml
 
 from meshproof.model.advice import Advice, NextCheck
+from meshproof.model.cni import Cni
 from meshproof.model.fleet import ABSENT_BY_DESIGN, ENABLED_BY, MINIMUM_TIER, Capability, Fleet
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Cni
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.suites import SUITES, SuiteError, added_suites
 from meshproof.model.tier import Tier

@@ -6,7 +6,8 @@ from datetime import timedelta
 from enum import Enum
 from ipaddress import IPv4Address
 
-from meshproof.model.plan import BgpTopology, Cni, Plan
+from meshproof.model.cni import Cni
+from meshproof.model.plan import BgpTopology, Plan
 from meshproof.model.tier import Tier
 from meshproof.model.unreachable import UnreachableCluster
 

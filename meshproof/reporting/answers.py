@@ -20,10 +20,11 @@ from meshproof.judge.answers import (
 )
 from meshproof.judge.results import RequirementResult, RunResults
 from meshproof.model.catalogue import FILE, Question
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Enforcement, Inventory, Mtu, PeerKind, ProbeProtocol, ProbeScope, ReachabilityMatrix
 from meshproof.model.fleet import Capability, reads_kernel_routes
 from meshproof.model.formatting import format_list, grouped, pluralize
-from meshproof.model.plan import DATABASE, Cni, Plan
+from meshproof.model.plan import DATABASE, Plan
 from meshproof.model.subjects import Place
 from meshproof.model.verdict import Outcome, Status
 from meshproof.reporting.database_state import PresentState

@@ -1,9 +1,10 @@
 """Name what a restart depends on and a run could not see, for the answer on survival. No I/O."""
 
 from meshproof.judge.results import RunResults
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Presence, References
 from meshproof.model.formatting import format_list
-from meshproof.model.plan import BgpTopology, Cni, Plan
+from meshproof.model.plan import BgpTopology, Plan
 from meshproof.model.verdict import Outcome
 
 PORTS_ARE_OPEN = "NET-UNDR-011"

@@ -2,7 +2,8 @@
 
 from collections.abc import Collection
 
-from meshproof.model.plan import Cni, Plan
+from meshproof.model.cni import Cni
+from meshproof.model.plan import Plan
 from meshproof.model.setup import SetupStep
 
 _SESSIONS, _PODS = "NET-ROUTE-006", "NET-POD-002"

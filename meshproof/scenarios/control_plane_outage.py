@@ -11,9 +11,9 @@ from meshproof.analysis.parsers.cilium import parse_ipcache, parse_status
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError, DeadlineExceeded, PodGone
 from meshproof.model import disruption
+from meshproof.model.cni import Cni
 from meshproof.model.disruption import TIGERA_OPERATOR
 from meshproof.model.errors import RequirementInconclusive
-from meshproof.model.plan import Cni
 from meshproof.polling import poll
 from meshproof.probes.observers.cilium.api import cilium_pods, find_agent, ipcache_lookup_command, query_agent
 from meshproof.probes.preflight import agents_namespace

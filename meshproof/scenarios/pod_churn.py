@@ -23,10 +23,11 @@ from meshproof.analysis.routing.convergence import (
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import DeadlineExceeded, ProbeError
 from meshproof.kube.labels import RUN, churn_prefix
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Addressing, Gap
 from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
-from meshproof.model.plan import BgpTopology, Cni
+from meshproof.model.plan import BgpTopology
 from meshproof.model.subjects import NodeRef, RegionRef, Subject, locate
 from meshproof.polling import poll
 from meshproof.probes.messages import BatchSpec

@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from typing import Self
 
 from meshproof.model.catalogue import Catalogue, Requirement
+from meshproof.model.cni import Cni
 from meshproof.model.decision import decide_outcome
 from meshproof.model.disruption import (
     CLUSTERS_ARE_PEERED,
@@ -15,7 +16,7 @@ from meshproof.model.disruption import (
     Disruption,
 )
 from meshproof.model.fleet import Fleet, OutageMode
-from meshproof.model.plan import Cni, Plan
+from meshproof.model.plan import Plan
 from meshproof.model.verdict import Status, Verdict
 from meshproof.scenarios.preconditions import survival_requirements
 from meshproof.storage.safety import Unmet

@@ -6,7 +6,7 @@ from functools import partial
 
 from meshproof.kube.availability import Part
 from meshproof.model.changes import Dependency
-from meshproof.model.cni import CALICO
+from meshproof.model.cni import CALICO, Cni
 from meshproof.model.facts import (
     Addressing,
     CloudNetworks,
@@ -17,7 +17,7 @@ from meshproof.model.facts import (
     Routing,
 )
 from meshproof.model.fleet import Capability
-from meshproof.model.plan import BgpTopology, Cni
+from meshproof.model.plan import BgpTopology
 from meshproof.probes.observers import native
 from meshproof.probes.observers.availability import observe_down
 from meshproof.probes.observers.calico import node_status

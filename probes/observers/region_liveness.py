@@ -15,9 +15,10 @@ from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.view import PODS
+from meshproof.model.cni import Cni
 from meshproof.model.facts import ProbeOutcome
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.plan import Cni, RegionPlan
+from meshproof.model.plan import RegionPlan
 from meshproof.model.unreachable import UnreachableCluster
 from meshproof.probes.messages import BatchSpec, DnsAnswer, Target
 from meshproof.probes.observers.calico.configuration import read_configuration

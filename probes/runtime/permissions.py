@@ -6,10 +6,9 @@ from functools import partial
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.labels import LEASE_NAME, LEASE_NAMESPACE
-from meshproof.model.cni import CALICO, CILIUM
+from meshproof.model.cni import CALICO, CILIUM, Cni
 from meshproof.model.disruption import TIGERA_OPERATOR
 from meshproof.model.fleet import Capability, Fleet, OutageMode
-from meshproof.model.plan import Cni
 from meshproof.probes.runtime.workloads import client_namespace
 
 CALICO_GROUPS = CALICO.api_groups

@@ -15,8 +15,8 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import suppress_status
 from meshproof.kube.labels import OWNED
 from meshproof.kube.pods import PROBE_RESOURCES
+from meshproof.model.cni import Cni
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.plan import Cni
 from meshproof.polling import poll
 from meshproof.probes.runtime.cni_api import VERSIONS, calico_group
 from meshproof.probes.runtime.footprint import footprint

@@ -14,8 +14,9 @@ from meshproof.analysis.routing.calico_objects import (
     remote_peer_spec,
     remote_pool_spec,
 )
+from meshproof.model.cni import Encapsulation
 from meshproof.model.formatting import format_list
-from meshproof.model.plan import Encapsulation, Plan, RegionPlan
+from meshproof.model.plan import Plan, RegionPlan
 from meshproof.provision.addons.cluster import AddonCluster, Chart, ClusterNode, Installation
 from meshproof.provision.addons.credentials import BGP_PASSWORD
 from meshproof.provision.addons.manifests import Manifest, grant, manifest, secret

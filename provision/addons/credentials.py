@@ -7,7 +7,8 @@ from pathlib import Path
 
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from meshproof.model.plan import Cni, DatabasePlan, Plan
+from meshproof.model.cni import Cni
+from meshproof.model.plan import DatabasePlan, Plan
 from meshproof.private_files import ignore_in_git
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.files import write_secret

@@ -4,7 +4,7 @@ from collections.abc import Collection
 from typing import assert_never
 
 from meshproof.analysis.formation.members import database_of
-from meshproof.model.plan import Cni
+from meshproof.model.cni import Cni
 from meshproof.provision.addons import calico, cilium, cockroachdb
 from meshproof.provision.addons.cluster import RELEASE_LABEL, AddonCluster, Chart
 from meshproof.provision.addons.credentials import CILIUM_CA, DATABASE_CA

@@ -11,7 +11,8 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy import identity
 from meshproof.analysis.policy.selectors.endpoint_labels import NAMESPACE, SERVICE_ACCOUNT
 from meshproof.kube.labels import POLICY_INTENT
-from meshproof.model.plan import DATABASE, Cni, Plan, PolicyPlan, PolicyRole, RegionPlan, mesh_name
+from meshproof.model.cni import Cni
+from meshproof.model.plan import DATABASE, Plan, PolicyPlan, PolicyRole, RegionPlan, mesh_name
 from meshproof.provision.addons import calico, dns, network_sets
 from meshproof.provision.addons.cluster import AddonCluster
 from meshproof.provision.addons.manifests import Manifest, manifest

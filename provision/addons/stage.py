@@ -13,19 +13,10 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.formation.placement import MIN_REGIONS
 from meshproof.analysis.routing.calico_objects import RECOMMENDED_REFLECTORS
 from meshproof.model.cidr import covers
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.formatting import format_list
-from meshproof.model.plan import (
-    DATABASE,
-    REGIONAL_KEYS,
-    AccessSettings,
-    BgpTopology,
-    Cni,
-    DatabasePlan,
-    Encapsulation,
-    Plan,
-    RegionPlan,
-)
+from meshproof.model.plan import DATABASE, REGIONAL_KEYS, AccessSettings, BgpTopology, DatabasePlan, Plan, RegionPlan
 from meshproof.model.quantity import parse_bytes, parse_millicores
 from meshproof.provision.addons import calico, cilium, cockroachdb, dns, network_sets, policy, storage
 from meshproof.provision.addons.cluster import AddonCluster, Chart, ClusterNode, Installation

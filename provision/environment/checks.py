@@ -12,17 +12,9 @@ from urllib.parse import urlsplit
 from meshproof.kube.config import Kubeconfig, read_kubeconfig
 from meshproof.kube.errors import KubeconfigError
 from meshproof.model.cidr import ADDRESS_BITS, covers, overlaps, parse_ipv4
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.formatting import format_list
-from meshproof.model.plan import (
-    CLOUDS,
-    CLUSTERSET_DOMAIN,
-    DNS_HOST,
-    REGIONAL_KEYS,
-    BgpTopology,
-    Cni,
-    Encapsulation,
-    RegionPlan,
-)
+from meshproof.model.plan import CLOUDS, CLUSTERSET_DOMAIN, DNS_HOST, REGIONAL_KEYS, BgpTopology, RegionPlan
 from meshproof.model.setup import SetupStep
 from meshproof.model.tier import Tier
 from meshproof.model.values import serialize_port_range

@@ -4,8 +4,9 @@ from collections.abc import Iterator
 from ipaddress import IPv4Network
 
 from meshproof.model.cidr import ADDRESS_BITS, covers, overlaps
+from meshproof.model.cni import Encapsulation
 from meshproof.model.formatting import format_list
-from meshproof.model.plan import DNS_HOST, Encapsulation
+from meshproof.model.plan import DNS_HOST
 from meshproof.provision.cluster_spec import FIRST_NODE, Distribution, node_names
 from meshproof.provision.environment.errors import Location, Problem, one_of
 from meshproof.provision.environment.model import Environment

@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 
 from meshproof.model.catalogue import ALL, EXPECTED_KEYS, load_catalogue
-from meshproof.model.plan import AccessSettings, BgpTopology, Cni, Encapsulation, Encryption
+from meshproof.model.cni import Cni, Encapsulation, Encryption
+from meshproof.model.plan import AccessSettings, BgpTopology
 from meshproof.model.suggestions import did_you_mean
 from meshproof.provision.environment.errors import Location, Problem
 from meshproof.provision.environment.model import Environment

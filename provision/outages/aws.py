@@ -9,8 +9,9 @@ from datetime import datetime
 from functools import partial
 from typing import Any, ClassVar
 
+from meshproof.model.cni import Encapsulation
 from meshproof.model.fleet import OutageMode
-from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.plan import Plan
 from meshproof.provision.cloud.ec2 import NOT_FOUND, Ec2, Json, require_lasting_credentials, tags_of
 from meshproof.provision.cloud.tags import OUTAGES_TAG, ROLLBACK_TAG
 from meshproof.provision.outages import OutageError, OutageRequest

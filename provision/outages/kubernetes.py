@@ -10,10 +10,11 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.scope import SYSTEM_NAMESPACES
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.database import STATEFUL_SET, controller_of
+from meshproof.model.cni import Cni
 from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import Fleet, OutageMode
 from meshproof.model.formatting import grouped
-from meshproof.model.plan import BgpTopology, Cni, RegionPlan
+from meshproof.model.plan import BgpTopology, RegionPlan
 from meshproof.model.preconditions import Established
 from meshproof.provision.connection import connected
 from meshproof.provision.outages import PARTITION_MODES, OutageError, OutageRequest

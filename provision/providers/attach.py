@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from pathlib import Path
 
+from meshproof.model.cni import Cni
 from meshproof.model.facts import CloudNetworks, Gap
 from meshproof.model.fleet import (
     Capability,
@@ -18,7 +19,6 @@ from meshproof.model.fleet import (
     VantagePoint,
 )
 from meshproof.model.formatting import format_list
-from meshproof.model.plan import Cni
 from meshproof.model.unreachable import UnreachableCluster
 from meshproof.provision.cloud.clients import SUPPORTED_CLOUDS, query_cloud
 from meshproof.provision.errors import ProvisionError

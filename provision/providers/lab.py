@@ -30,9 +30,10 @@ from meshproof.lab.runtime.kernel import supports_tcp_md5
 from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.runtime.stages import Stage
 from meshproof.lab.topology import TOPOLOGIES, LabTopology
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import POSTGRESQL, CloudNetworks, Gap
 from meshproof.model.fleet import DEFAULT_REQUEST_TIMEOUT, SCALED_BUDGETS, Capability, ClusterHandle, Fleet, OutageMode
-from meshproof.model.plan import Budgets, Cni, Encapsulation
+from meshproof.model.plan import Budgets
 from meshproof.model.section import keys
 from meshproof.model.suggestions import did_you_mean
 from meshproof.provision.environment.file import load_environment

@@ -13,6 +13,7 @@ from meshproof.analysis.routing.settings import calico_setting
 from meshproof.analysis.scope import component_of
 from meshproof.model.advice import Fix, FixKind, Kubectl, NextCheck
 from meshproof.model.cidr import covers, find_overlaps, overlaps
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import (
     Addressing,
     AddressPool,
@@ -38,7 +39,7 @@ from meshproof.model.formatting import (
 )
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
-from meshproof.model.plan import Cni, Encapsulation, RegionPlan
+from meshproof.model.plan import RegionPlan
 from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.subjects import ObjectRef
 from meshproof.model.verdict import Findings, GapReason, Setting

@@ -12,6 +12,7 @@ from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
 from meshproof.analysis.certificate_renewal import min_leaf_validity
 from meshproof.analysis.cni_state import ETCD_ROLE
 from meshproof.model.advice import NextCheck
+from meshproof.model.cni import Cni
 from meshproof.model.facts import (
     AccessKind,
     AccessTrial,
@@ -25,7 +26,7 @@ from meshproof.model.facts.findings import gap_findings
 from meshproof.model.fleet import Fleet
 from meshproof.model.formatting import format_list, grouped, missing_region_gaps, pluralize
 from meshproof.model.measurements import format_counts, format_groups, format_values
-from meshproof.model.plan import Cni, Plan, RegionPlan, mesh_name, regions_by_mesh_name
+from meshproof.model.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Finding, Findings, Verdict, conclude, not_tested

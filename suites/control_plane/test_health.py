@@ -19,6 +19,7 @@ from meshproof.analysis.scope import cni_plugin_of
 from meshproof.analysis.underlay.tunnel_port import unplanned_tunnel_port
 from meshproof.model.advice import NextCheck
 from meshproof.model.availability import Down, State, without_markup
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import (
     BgpSession,
     Component,
@@ -45,7 +46,7 @@ from meshproof.model.formatting import (
 )
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
-from meshproof.model.plan import BgpTopology, Cni, Encapsulation, mesh_name
+from meshproof.model.plan import BgpTopology, mesh_name
 from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.verdict import Findings
 

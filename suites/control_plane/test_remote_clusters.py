@@ -19,6 +19,7 @@ from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.advice import NextCheck
 from meshproof.model.availability import quoted
+from meshproof.model.cni import Cni
 from meshproof.model.facts import (
     DatastoreProbe,
     Federation,
@@ -33,7 +34,7 @@ from meshproof.model.facts.findings import OUTCOME_TEXT, describe_nodes, gap_fin
 from meshproof.model.facts.shared_rows import reporting_nodes
 from meshproof.model.formatting import NodeKey, format_list, group_by_location, grouped, missing_region_gaps, pluralize
 from meshproof.model.measurements import format_groups, format_values
-from meshproof.model.plan import Cni, Plan, RegionPlan, mesh_name, regions_by_mesh_name
+from meshproof.model.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from meshproof.model.sampling import coverage_note
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.verdict import Finding, Findings, Unplanned, Verdict, conclude

@@ -15,6 +15,7 @@ from meshproof.analysis.underlay.nodes import (
 from meshproof.analysis.underlay.tunnel_port import unplanned_tunnel_port
 from meshproof.model.catalogue import missing_capability_verdict
 from meshproof.model.cidr import covers
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import (
     Addressing,
     Capture,
@@ -44,7 +45,7 @@ from meshproof.model.formatting import (
     qualify_name,
 )
 from meshproof.model.measurements import format_counts, format_values
-from meshproof.model.plan import Cni, Encapsulation, Plan
+from meshproof.model.plan import Plan
 from meshproof.model.sampling import coverage_note
 from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude, not_applicable, not_tested
 from meshproof.storage.evidence import Evidence

@@ -11,6 +11,7 @@ from meshproof.analysis.reachability.integrity import corruption_finding, descri
 from meshproof.analysis.routing.pools import describe_tunnel, own_pools, planned_tunnel, tunnel_of, tunnel_setting
 from meshproof.analysis.underlay.tunnel_port import differing_settings
 from meshproof.model.advice import NextCheck
+from meshproof.model.cni import Cni, Encapsulation, Encryption
 from meshproof.model.facts import (
     Addressing,
     AddressPool,
@@ -38,7 +39,7 @@ from meshproof.model.formatting import (
     qualify_name,
 )
 from meshproof.model.measurements import format_counts, format_values
-from meshproof.model.plan import Cni, Encapsulation, Encryption, Plan
+from meshproof.model.plan import Plan
 from meshproof.model.sampling import coverage_note
 from meshproof.model.subjects import Place
 from meshproof.model.verdict import Finding, Findings, Verdict, conclude

@@ -28,12 +28,13 @@ from meshproof.analysis.policy.undeclared.allowed import find_validation_error
 from meshproof.analysis.policy.undeclared.search import restricted_directions
 from meshproof.analysis.routing.settings import calico_setting
 from meshproof.model.advice import Fix, FixKind
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Gap, Inventory, Policies, PolicyEndpoint, RemoteEndpoints
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups
-from meshproof.model.plan import DATABASE, Cni, Plan
+from meshproof.model.plan import DATABASE, Plan
 from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude, not_applicable, not_tested

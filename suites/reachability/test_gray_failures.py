@@ -24,6 +24,7 @@ from meshproof.analysis.reachability.performance import (
     unanswered,
 )
 from meshproof.model.advice import NextCheck
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import (
     Conntrack,
     ConntrackTable,
@@ -45,7 +46,7 @@ from meshproof.model.facts.quality import DIAL_TIMEOUT_S, HEARTBEAT_INTERVAL_S, 
 from meshproof.model.formatting import NodeKey, format_list, grouped, pluralize, qualify_name
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_values
-from meshproof.model.plan import Budgets, Cni, Encapsulation, Plan
+from meshproof.model.plan import Budgets, Plan
 from meshproof.model.statistics import upper_bound
 from meshproof.model.subjects import Subject, Traffic, extend_location, locate
 from meshproof.model.verdict import Finding, GapReason, Verdict, conclude, not_tested

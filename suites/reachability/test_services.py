@@ -9,11 +9,11 @@ from meshproof.analysis.reachability.propagation import describe_propagation, st
 from meshproof.analysis.routing.settings import pool_without_snat
 from meshproof.model.advice import NextCheck
 from meshproof.model.cidr import covers, find_overlaps
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Addressing, EgressProbe, Inventory, Paths, ProbeOutcome, ServiceProbe
 from meshproof.model.facts.findings import OUTCOME_TEXT, describe_endpoint
 from meshproof.model.formatting import NodeKey, format_list, group_by_location, missing_region_gaps
 from meshproof.model.measurements import format_groups, format_values
-from meshproof.model.plan import Cni
 from meshproof.model.subjects import NodeRef
 from meshproof.model.verdict import Outcome, Setting
 from meshproof.suites import skips

@@ -7,6 +7,7 @@ from dataclasses import replace
 from meshproof import ClusterRef, NodeRef, RegionRef, requirement
 from meshproof.analysis.routing.calico_objects import as_number_advice
 from meshproof.model.advice import Advice, NextCheck
+from meshproof.model.cni import Cni
 from meshproof.model.facts import (
     Inventory,
     MeshConfiguration,
@@ -15,7 +16,7 @@ from meshproof.model.facts import (
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, missing_region_gaps
 from meshproof.model.measurements import format_groups
-from meshproof.model.plan import BgpTopology, Cni, Plan, RegionPlan, mesh_name
+from meshproof.model.plan import BgpTopology, Plan, RegionPlan, mesh_name
 from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.verdict import Finding, Verdict, conclude
 from meshproof.suites import skips

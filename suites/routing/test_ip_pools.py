@@ -21,6 +21,7 @@ from meshproof.analysis.routing.pools import acts_as, describe_tunnel, own_pools
 from meshproof.analysis.routing.settings import calico_setting, pool_without_tunnel
 from meshproof.model.advice import Fix, FixKind, NextCheck
 from meshproof.model.cidr import covers, overlaps
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import (
     Addressing,
     AddressPool,
@@ -47,7 +48,7 @@ from meshproof.model.formatting import (
 )
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
-from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
+from meshproof.model.plan import BgpTopology, Plan, RegionPlan
 from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.verdict import Finding, Findings, Unplanned, Verdict, conclude
 from meshproof.suites import skips

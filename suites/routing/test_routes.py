@@ -28,6 +28,7 @@ from meshproof.analysis.routing.settings import (
 from meshproof.analysis.underlay.vpc import cloud_gaps, describe_route, longest_prefix_matches, route_tables
 from meshproof.model.advice import NextCheck
 from meshproof.model.cidr import ADDRESS_BITS, PrefixTable, covers, overlaps
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import (
     Addressing,
     AddressPool,
@@ -55,7 +56,7 @@ from meshproof.model.formatting import (
 )
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
-from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
+from meshproof.model.plan import BgpTopology, Plan, RegionPlan
 from meshproof.model.subjects import Destination, extend_location
 from meshproof.model.verdict import Finding, Findings, Setting, Unplanned, Verdict, conclude
 from meshproof.suites import skips

@@ -29,6 +29,7 @@ from meshproof.analysis.underlay.nodes import (
 )
 from meshproof.model.advice import NextCheck
 from meshproof.model.cidr import covers
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import (
     ClockOffset,
     CloudNetworks,
@@ -64,7 +65,7 @@ from meshproof.model.formatting import (
     qualify_name,
 )
 from meshproof.model.measurements import format_counts, format_durations, format_groups, format_values
-from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan
+from meshproof.model.plan import BgpTopology, Plan
 from meshproof.model.sampling import NodePair, NodeSample, coverage_note, group_pairs, required_pairs
 from meshproof.model.verdict import Finding, Findings, Verdict, conclude
 

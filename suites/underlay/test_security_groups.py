@@ -30,6 +30,7 @@ from meshproof.analysis.underlay.security_groups.evaluation import (
     tunnel_ingress,
 )
 from meshproof.analysis.underlay.security_groups.flow_sets import ANYWHERE, TCP, FlowSet, flows, union
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import (
     CloudNetworks,
     Inventory,
@@ -39,7 +40,6 @@ from meshproof.model.facts import (
 )
 from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_groups, format_values
-from meshproof.model.plan import Encapsulation
 from meshproof.suites import skips
 
 ADMIN_PORTS = {"SSH": PORTS[PortRole.SSH], "the Kubernetes API": PORTS[PortRole.API_SERVER]}

@@ -24,6 +24,7 @@ from meshproof.analysis.underlay.vpc import (
 )
 from meshproof.model import disruption
 from meshproof.model.cidr import covers, overlaps
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import (
     Addressing,
     AddressPool,
@@ -39,7 +40,7 @@ from meshproof.model.facts.findings import gap_findings
 from meshproof.model.fleet import Fleet, VantageKind
 from meshproof.model.formatting import format_list, missing_region_gaps
 from meshproof.model.measurements import format_counts
-from meshproof.model.plan import Encapsulation, Plan, RegionPlan
+from meshproof.model.plan import Plan, RegionPlan
 from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.verdict import Finding, Findings, Verdict, conclude
 from meshproof.scenarios.peering_loss import PeeringOutage

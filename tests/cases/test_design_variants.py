@@ -9,7 +9,8 @@ import pytest
 from meshproof.analysis.policy import model
 from meshproof.analysis.policy.cluster_dns import dns_servers
 from meshproof.model import facts
-from meshproof.model.plan import DatabasePlan, Encapsulation
+from meshproof.model.cni import Encapsulation
+from meshproof.model.plan import DatabasePlan
 from meshproof.suites.routing.test_ip_pools import test_tunnels_are_accepted_from_remote_nodes_only
 from tests.cases import test_managed_clusters as managed
 from tests.cases.harness import judge

@@ -10,10 +10,10 @@ import pytest
 
 from meshproof.analysis.trace import Hop, Loss, LossKind, analyse_trace
 from meshproof.lab.admin import wait_for
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import ProbeProtocol
 from meshproof.model.facts.trace import TracedFlow
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Encapsulation
 from meshproof.model.subjects import Place
 from meshproof.probes.observers.trace import tracer
 from meshproof.probes.observers.trace.tracer import trace_flow

@@ -8,10 +8,10 @@ import pytest
 
 from meshproof.analysis.trace import Hop, Loss, LossKind, analyse_trace
 from meshproof.lab.network.fabric import peering_ends
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import ProbeProtocol
 from meshproof.model.facts.trace import TracedFlow
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Encapsulation
 from meshproof.model.subjects import Place
 from meshproof.probes.observers.trace.tracer import trace_flow
 from meshproof.reporting.traces.text import format_trace

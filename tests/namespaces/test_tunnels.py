@@ -8,8 +8,8 @@ from dataclasses import replace
 
 import pytest
 
+from meshproof.model.cni import Encapsulation, Encryption
 from meshproof.model.facts import OversizeFailure, SecurityRule
-from meshproof.model.plan import Encapsulation, Encryption
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.mtu.encapsulation import observe_encapsulation, parse_tunnel_devices
 from meshproof.probes.observers.mtu.path_mtu import observe_mtu

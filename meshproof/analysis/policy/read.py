@@ -32,9 +32,10 @@ from meshproof.analysis.policy.model import (
 )
 from meshproof.analysis.policy.settings import read_options, unsupported_by_calico, why_ignored
 from meshproof.model.cache import cached_on_facts
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Policies, PolicyEndpoint, PolicyService
 from meshproof.model.formatting import grouped
-from meshproof.model.plan import Cni, Plan
+from meshproof.model.plan import Plan
 
 CALICO_GROUPS = ("projectcalico.org", "crd.projectcalico.org")
 KUBERNETES_GROUP = "networking.k8s.io"

@@ -5,8 +5,9 @@ from dataclasses import replace
 from meshproof.analysis.routing.expected import effective_mode
 from meshproof.analysis.routing.settings import calico_setting
 from meshproof.model.cidr import overlaps
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import Addressing, AddressPool
-from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.plan import Plan
 from meshproof.model.verdict import Setting
 
 Tunnel = tuple[str, str]

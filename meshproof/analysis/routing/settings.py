@@ -14,6 +14,7 @@ from meshproof.analysis.routing.bgp import is_local, peer_covers
 from meshproof.analysis.routing.expected import RemoteBlock
 from meshproof.model.advice import NextCheck
 from meshproof.model.cidr import covers
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import (
     Addressing,
     BgpFilterRule,
@@ -25,7 +26,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.shared_rows import distinct_rows
 from meshproof.model.formatting import NodeKey, format_list, grouped
-from meshproof.model.plan import Encapsulation, Plan, RegionPlan
+from meshproof.model.plan import Plan, RegionPlan
 from meshproof.model.verdict import Setting
 
 FOLLOW_ROUTE = NextCheck(

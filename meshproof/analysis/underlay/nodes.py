@@ -13,6 +13,7 @@ from itertools import islice, product
 from meshproof.analysis.routing.bgp import is_local
 from meshproof.analysis.routing.expected import list_border_nodes
 from meshproof.model.cidr import covers, parse_ipv4
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import (
     Gap,
     Inventory,
@@ -27,7 +28,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.fleet import VantageKind
 from meshproof.model.formatting import NodeKey, format_list, grouped
-from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan
+from meshproof.model.plan import BgpTopology, Plan
 from meshproof.model.sampling import NodePair, NodeSample, select_pairs
 from meshproof.model.subjects import ClusterRef
 from meshproof.model.verdict import Finding, Verdict, not_applicable

@@ -5,11 +5,11 @@ from typing import assert_never
 
 from meshproof.analysis.routing.settings import calico_setting
 from meshproof.model.advice import NextCheck
-from meshproof.model.cni import CILIUM
+from meshproof.model.cni import CILIUM, Cni
 from meshproof.model.facts import Datapath, Inventory, TunnelInterface
 from meshproof.model.facts.findings import describe_nodes
 from meshproof.model.formatting import grouped
-from meshproof.model.plan import Cni, Plan
+from meshproof.model.plan import Plan
 from meshproof.model.verdict import Finding, Setting
 
 

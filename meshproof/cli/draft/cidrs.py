@@ -11,7 +11,7 @@ from meshproof.cli.draft.survey import REGION_LABEL, Survey
 from meshproof.kube.errors import ApiError
 from meshproof.logs import ignore_errors
 from meshproof.model.cidr import ADDRESS_BITS, CidrIndex, cluster_ipv4, covers, overlaps
-from meshproof.model.plan import Cni
+from meshproof.model.cni import Cni
 from meshproof.model.setup import SetupStep
 from meshproof.probes.observers.inventory import read_node
 from meshproof.probes.runtime.deploy import ipv4_of, ipv6_of

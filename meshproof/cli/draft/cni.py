@@ -21,8 +21,9 @@ from meshproof.cli.draft.survey import Survey, labels_of
 from meshproof.kube.cluster import KubeObject
 from meshproof.kube.errors import ProbeError, suppress_status
 from meshproof.model.cidr import ADDRESS_BITS, covers, overlaps
+from meshproof.model.cni import Cni
 from meshproof.model.facts import BgpPeering
-from meshproof.model.plan import REFLECTOR_LABEL, BgpTopology, Cni
+from meshproof.model.plan import REFLECTOR_LABEL, BgpTopology
 from meshproof.probes.observers.calico.addressing import read_pool
 from meshproof.probes.observers.calico.configuration import read_configuration
 from meshproof.probes.observers.calico.federation import TYPHA_SELECTOR

@@ -29,8 +29,9 @@ from meshproof.cli.draft.survey import K3S_ARGUMENTS, REGION_LABEL, Survey, Surv
 from meshproof.cli.draft.unsupported import describe_unsupported, published_domains
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
+from meshproof.model.cni import Cni
 from meshproof.model.fleet import Fleet
-from meshproof.model.plan import GCP_MTU, Budgets, Cni, RegionPlan, UnderlayPlan
+from meshproof.model.plan import GCP_MTU, Budgets, RegionPlan, UnderlayPlan
 from meshproof.model.section import keys
 from meshproof.model.tier import DECLARABLE
 from meshproof.probes.observers.policy.objects import read_policies

@@ -14,10 +14,11 @@ from meshproof.analysis.policy.conformance.observed import intent_of
 from meshproof.analysis.policy.conformance.required import Peers, RequiredConnections
 from meshproof.cli.draft.document import Entries, Entry, assumed, observed
 from meshproof.kube.redaction import redact
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Policies
 from meshproof.model.fleet import Fleet
 from meshproof.model.formatting import format_list, grouped
-from meshproof.model.plan import CLIENT, DATABASE, AllowedFlow, Cni
+from meshproof.model.plan import CLIENT, DATABASE, AllowedFlow
 
 
 @dataclass

@@ -11,9 +11,10 @@ from typing import assert_never
 from meshproof.analysis.dns.forwarding import planned_forwards
 from meshproof.analysis.formation.members import count_planned_nodes, has_primary, region_of_node
 from meshproof.model.cidr import overlaps
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Addressing, Database, Dns, Federation, MeshConfiguration
 from meshproof.model.formatting import format_list, grouped, pluralize
-from meshproof.model.plan import Cni, Plan, RegionPlan, mesh_name, regions_by_mesh_name
+from meshproof.model.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from meshproof.model.unreachable import UnreachableCluster
 
 

@@ -18,6 +18,7 @@ from meshproof.analysis.underlay.nodes import UNFILTERED
 from meshproof.judge.diagnosis.root_cause import LocatedFinding
 from meshproof.judge.diagnosis.traced_losses import TracedLoss
 from meshproof.model.advice import Fix, NextCheck
+from meshproof.model.cni import Cni
 from meshproof.model.facts import (
     BgpPeering,
     BgpSession,
@@ -32,7 +33,7 @@ from meshproof.model.facts import (
     UnderlayPortProbe,
 )
 from meshproof.model.formatting import format_list, grouped
-from meshproof.model.plan import Cni, Plan
+from meshproof.model.plan import Plan
 from meshproof.model.setup import Correction, SetupStep
 
 Direction = tuple[str, str]

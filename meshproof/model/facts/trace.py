@@ -4,9 +4,9 @@ from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address
 
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.reachability import IcmpMessage, ProbeOutcome, ProbeProtocol
-from meshproof.model.plan import Encapsulation
 from meshproof.model.subjects import Place
 
 TRACES = "traces"

@@ -7,10 +7,11 @@ from ipaddress import IPv4Address
 from itertools import combinations
 from math import cos, pi, sin
 
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Federation, Inventory, Routing
 from meshproof.model.fleet import Fleet
 from meshproof.model.formatting import format_list, grouped, pluralize
-from meshproof.model.plan import Cni, Plan, regions_by_mesh_name
+from meshproof.model.plan import Plan, regions_by_mesh_name
 from meshproof.model.unreachable import REQUIREMENT as NODES
 from meshproof.reporting.html.cells import Cell, Decisions, Observation
 from meshproof.reporting.html.matrices import Matrix

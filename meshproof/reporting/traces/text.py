@@ -15,10 +15,10 @@ from meshproof.analysis.trace import (
     routes_at,
 )
 from meshproof.analysis.ttl import is_translated
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import ProbeOutcome
 from meshproof.model.facts.trace import Trace, TracedFlow, TracedPacket
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Encapsulation
 from meshproof.model.subjects import NodeRef, Place, PodRef
 from meshproof.reporting.traces.ttl import FROM_LOW_TTL, describe_error, describe_ttls
 

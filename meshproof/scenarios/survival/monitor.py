@@ -17,6 +17,7 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import database_container, is_member
 from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import covers
+from meshproof.model.cni import Cni
 from meshproof.model.facts import (
     DatabasePod,
     DnsSample,
@@ -29,7 +30,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.outage import HeldState
 from meshproof.model.formatting import format_list, pluralize
-from meshproof.model.plan import DATABASE, Cni, Plan, PolicyPlan, RegionPlan
+from meshproof.model.plan import DATABASE, Plan, PolicyPlan, RegionPlan
 from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError
 from meshproof.probes.observers.cilium.forwarding import tunnelled_prefixes
 from meshproof.probes.observers.dns.service import DNS_PORT

@@ -14,13 +14,14 @@ from ipaddress import IPv4Address, IPv4Network
 from meshproof.analysis.parsers.cilium import IpcacheEntry, ListedNode, parse_ipcache, parse_nodes, parse_tunnels
 from meshproof.kube.cluster import Cluster
 from meshproof.model.cidr import PrefixTable, covers
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import FibRoute, Forwarding
 from meshproof.model.facts.routing import FROM_CILIUM_MAPS
 from meshproof.model.facts.shared_rows import (
     RowCollector,
     node_tables,
 )
-from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.plan import Plan
 from meshproof.probes.observers.cilium.api import (
     NODE_LIST,
     CliOutput,

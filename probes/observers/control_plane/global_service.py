@@ -13,8 +13,9 @@ from tenacity import wait_exponential
 from meshproof.analysis.cni_state import ready_remotes
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Gap, LoadBalancingTrial, ProbeOutcome, RemoteCluster
-from meshproof.model.plan import Cni, mesh_name
+from meshproof.model.plan import mesh_name
 from meshproof.polling import poll
 from meshproof.probes.messages import BatchResult, BatchSpec
 from meshproof.probes.runtime import ops

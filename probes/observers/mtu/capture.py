@@ -17,8 +17,8 @@ lazy from scapy.layers.inet import UDP as UdpLayer  # noqa: N811 - a layer, not 
 lazy from scapy.layers.vxlan import VXLAN
 lazy from scapy.utils import RawPcapWriter
 
+from meshproof.model.cni import GENEVE_PORT, Encryption
 from meshproof.model.facts import CapturedPacket
-from meshproof.model.plan import GENEVE_PORT, Encryption
 from meshproof.probes.observers.mtu.crafted_packets import DISCARD_PORT, ETHERTYPE_IPV4, IP_IN_IP, UDP
 
 type BpfProgram = list[list[int]]

@@ -7,7 +7,7 @@ scapy is not used: VXLAN and Geneve are also tested without the `capture` extra.
 import struct
 from ipaddress import IPv4Address
 
-from meshproof.model.plan import Encapsulation
+from meshproof.model.cni import Encapsulation
 
 IP_IN_IP, UDP = 4, 17
 ETHERTYPE_IPV4 = 0x0800

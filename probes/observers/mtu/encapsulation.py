@@ -23,6 +23,7 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.changes import Dependency
 from meshproof.model.cidr import covers
+from meshproof.model.cni import Encapsulation, Encryption
 from meshproof.model.facts import (
     Capture,
     CapturedPacket,
@@ -37,7 +38,6 @@ from meshproof.model.facts import (
 from meshproof.model.facts.encapsulation import EncryptionCapture
 from meshproof.model.fleet import Capability, Fleet, VantageKind, VantagePoint
 from meshproof.model.formatting import grouped
-from meshproof.model.plan import Encapsulation, Encryption
 from meshproof.model.sampling import (
     choose_sample,
     select_pairs,

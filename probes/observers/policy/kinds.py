@@ -13,9 +13,9 @@ from typing import Any, assert_never
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Admission, Gap, Policies, PolicyObject
 from meshproof.model.fleet import Capability
-from meshproof.model.plan import Cni
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import (
     CALICO_GROUPS,

@@ -23,6 +23,7 @@ from meshproof.kube.database import is_member
 from meshproof.kube.errors import suppress_status
 from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.model.cidr import cluster_ipv4
+from meshproof.model.cni import Cni
 from meshproof.model.facts import (
     LabelledAccount,
     LabelledNamespace,
@@ -32,7 +33,7 @@ from meshproof.model.facts import (
     PolicyService,
 )
 from meshproof.model.fleet import Capability
-from meshproof.model.plan import Cni, Plan
+from meshproof.model.plan import Plan
 from meshproof.probes.observers.cilium.api import cilium_objects, config_map
 from meshproof.probes.observers.dns.discovery import cache_addresses, own_nameservers
 from meshproof.probes.observers.inventory import TERMINAL_PHASES

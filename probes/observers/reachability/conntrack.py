@@ -7,10 +7,10 @@ from meshproof.analysis.parsers.cilium import parse_conntrack_sizes, parse_durat
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ExecFailed
 from meshproof.model.changes import Dependency
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Conntrack, ConntrackTable
 from meshproof.model.facts.quality import DataPlane
 from meshproof.model.fleet import Capability
-from meshproof.model.plan import Cni
 from meshproof.probes.observers.cilium.api import STATUS, CliOutput, find_agent, query_agent
 from meshproof.probes.observers.data_plane import read_data_planes
 from meshproof.probes.observers.observer import Phase, node_results, observer

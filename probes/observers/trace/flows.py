@@ -1,9 +1,10 @@
 """The flows that can be traced, and the probes that repeat them."""
 
 from meshproof.analysis.policy.conformance.observed import ObservedFlow
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import ProbeProtocol
 from meshproof.model.facts.trace import TracedFlow
-from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.plan import Plan
 from meshproof.model.subjects import Place
 from meshproof.probes.messages import Target
 from meshproof.probes.observers.dns.service import DNS_PORT

@@ -9,8 +9,8 @@ from typing import Any
 
 lazy from scapy.layers import inet
 
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts.trace import CapturePoint, TracedPacket
-from meshproof.model.plan import Encapsulation
 from meshproof.probes.observers.mtu.capture import LINKTYPE_IPV4, parse_tunnel
 from meshproof.probes.observers.mtu.crafted_packets import IP_IN_IP, UDP
 

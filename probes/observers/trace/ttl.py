@@ -13,9 +13,9 @@ from threading import Lock
 from meshproof.analysis.routing.expected import TUNNEL_ADDRESS_ANNOTATIONS
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import IcmpMessage, ProbeOutcome, ProbeProtocol
 from meshproof.model.facts.trace import FULL_TTL, ProbeRole, Trace, TraceAttempt, TracedFlow, TtlProbe, TtlProbes
-from meshproof.model.plan import Cni, Encapsulation
 from meshproof.model.subjects import Place
 from meshproof.probes.messages import BatchResult, BatchSpec, Target
 from meshproof.probes.observers.cilium.api import cilium_objects

@@ -2,7 +2,8 @@
 
 import re
 
-from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.cni import Encapsulation
+from meshproof.model.plan import Plan
 from meshproof.provision.cloud.ec2 import Ec2, Json, client
 from meshproof.provision.environment.sections.provider import AwsSettings
 from meshproof.provision.errors import ProvisionError

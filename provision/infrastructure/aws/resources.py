@@ -11,7 +11,8 @@ from time import monotonic
 from typing import Any
 
 from meshproof.logs import ignore_errors
-from meshproof.model.plan import Cni, Encapsulation, Encryption, Plan, RegionPlan
+from meshproof.model.cni import Cni, Encapsulation, Encryption
+from meshproof.model.plan import Plan, RegionPlan
 from meshproof.provision.cloud.ec2 import NO_RESPONSE, NOT_FOUND, AwsError, Ec2, Json, tags_of
 from meshproof.provision.cloud.tags import RUN_TAG, run_name
 from meshproof.provision.errors import ProvisionError

@@ -8,7 +8,8 @@ from ipaddress import IPv4Address, IPv4Network
 from math import ceil, comb
 
 from meshproof.analysis.underlay.security_groups.flow_sets import ANYWHERE
-from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.cni import Encapsulation
+from meshproof.model.plan import Plan
 from meshproof.provision.cloud.ec2 import Ec2, Json, tags_of
 from meshproof.provision.cluster_spec import Host
 from meshproof.provision.environment.sections.provider import AwsSettings

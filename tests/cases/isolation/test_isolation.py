@@ -12,9 +12,10 @@ import pytest
 
 from meshproof.analysis.policy.conformance.closed_world import undeclared_flow_findings
 from meshproof.analysis.policy.model import Direction
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import Enforcement
 from meshproof.model.fleet import Fleet
-from meshproof.model.plan import Cni, Encapsulation, PolicyRole
+from meshproof.model.plan import PolicyRole
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.runtime.clusters import Clusters
 from tests.cases.harness import judge, read_case, twins

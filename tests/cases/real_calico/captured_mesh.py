@@ -11,6 +11,7 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
 from meshproof.analysis.parsers.bird import parse_protocols, parse_routes
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import (
     Addressing,
     BgpSession,
@@ -24,7 +25,6 @@ from meshproof.model.facts import (
     RibRoute,
     Routing,
 )
-from meshproof.model.plan import Encapsulation
 from meshproof.probes.observers.calico.addressing import read_blocks, read_pool
 from meshproof.probes.observers.calico.configuration import read_identity, read_peering
 from meshproof.probes.observers.calico.forwarding import read_sets

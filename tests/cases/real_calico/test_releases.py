@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.model.plan import Encapsulation
+from meshproof.model.cni import Encapsulation
 from meshproof.model.verdict import Outcome
 from meshproof.suites.control_plane.test_health import test_components_are_healthy as check
 from tests.cases.tool_output.test_tool_output import Recording

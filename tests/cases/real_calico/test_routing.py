@@ -9,8 +9,8 @@ import pytest
 
 from meshproof.analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
 from meshproof.analysis.routing.convergence import check_convergence
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import Gap, Pod, ProbeProtocol, RibRoute
-from meshproof.model.plan import Encapsulation
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.calico.components import read_datapath
 from meshproof.scenarios.pod_churn import PodChurn

@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from meshproof.analysis.policy.conformance.scope import restrict_policies
+from meshproof.model.cni import Cni
 from meshproof.model.facts import FlowTrial, PeerKind, ProbeOutcome, QueryPurpose
-from meshproof.model.plan import Cni, CniSettings
+from meshproof.model.plan import CniSettings
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome, Status
 from meshproof.probes.observers.dns.discovery import cache_addresses, own_nameservers

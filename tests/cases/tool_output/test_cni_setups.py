@@ -9,11 +9,12 @@ import pytest
 
 from meshproof.analysis.parsers.cilium import parse_ipcache, parse_tunnels
 from meshproof.model.catalogue import load_catalogue
+from meshproof.model.cni import Encapsulation, Encryption
 from meshproof.model.facts import BgpPeering, BgpSession, FibRoute, FilterSet, Gap, Routing, SecurityRule
 from meshproof.model.facts.encapsulation import EncapsulationFacts, EncryptionCapture
 from meshproof.model.facts.findings import node_gap
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.plan import BgpTopology, Encapsulation, Encryption
+from meshproof.model.plan import BgpTopology
 from meshproof.probes.observers.calico.configuration import read_identity, read_node_tunnel_sources
 from meshproof.probes.observers.calico.forwarding import read_sets
 from meshproof.probes.observers.cilium.addressing import read_addressing

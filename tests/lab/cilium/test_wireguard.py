@@ -8,8 +8,8 @@ from dataclasses import replace
 
 import pytest
 
+from meshproof.model.cni import Encryption
 from meshproof.model.fleet import VantageKind
-from meshproof.model.plan import Encryption
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.observer import observe
 from meshproof.probes.runtime import deploy

@@ -11,7 +11,7 @@ from importlib import import_module
 from pkgutil import iter_modules
 
 from meshproof.lab.topology import TOPOLOGIES, LabTopology
-from meshproof.model.plan import Cni
+from meshproof.model.cni import Cni
 from meshproof.provision.lab_options import AWS_CALICO, AZURE_CILIUM
 from tests.trials.faults.expectations import FLOW_PATHS, SAME_PATHS, ids
 from tests.trials.faults.model import Fault

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from meshproof.lab.calico.policy.engine import TABLE as CALICO_TABLE
 from meshproof.lab.cilium.policy.enforcer import TABLE as CILIUM_TABLE
 from meshproof.lab.topology import INTERNET, RESOLVER, LabTopology
+from meshproof.model.cni import Cni
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Cni
 from tests.trials.faults.model import Fault, NftFilter
 from tests.trials.faults.steps.node import chain
 from tests.trials.faults.steps.policy import PLANTED_RULE, TamperWithTable, insert_rule_script, table_has

@@ -13,8 +13,8 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.kube.objects import KubeObject, is_ready
 from meshproof.lab.admin import COMMAND_TIMEOUT, FaultError, LabAdmin, wait_for
 from meshproof.lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.model.cni import Cni
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Cni
 from tests.trials.faults.model import Confirm, Create, Fault, NftFilter, Step
 from tests.trials.faults.steps.calico import create_policy, disable_session
 from tests.trials.faults.steps.cloud import router_location

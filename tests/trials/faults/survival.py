@@ -6,8 +6,8 @@ from datetime import timedelta
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.lab.topology import API_SERVER_PORT, LabTopology
+from meshproof.model.cni import Cni
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Cni
 from tests.trials.faults.model import Fault, Patch
 from tests.trials.faults.steps.database import (
     BlockClientFailover,

@@ -4,6 +4,7 @@ from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 
 from meshproof.lab.topology import AZURE_REGIONS
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import (
     AccessKind,
     AccessTrial,
@@ -50,7 +51,7 @@ from meshproof.model.facts import (
     ServiceProbe,
 )
 from meshproof.model.facts.routing import FROM_CILIUM_MAPS
-from meshproof.model.plan import Budgets, Cni, CniSettings, DatabasePlan, EgressTarget, Encapsulation, Plan, RegionPlan
+from meshproof.model.plan import Budgets, CniSettings, DatabasePlan, EgressTarget, Plan, RegionPlan
 from tests.unit.analysis.world import TCP_PORT, World, mtu_facts
 
 SERVICES = IPv4Network("10.43.0.0/16")

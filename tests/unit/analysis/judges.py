@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, fields
 
 from meshproof.model.catalogue import load_catalogue
-from meshproof.model.plan import Cni
+from meshproof.model.cni import Cni
 from meshproof.model.verdict import Outcome, Verdict
 from tests.checks import by_requirement, checks_on, with_waivers
 from tests.unit.analysis.world import World

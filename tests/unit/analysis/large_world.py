@@ -15,10 +15,11 @@ from meshproof.analysis.reachability.performance import plan_pairs
 from meshproof.analysis.underlay.nodes import plan_port_probes
 from meshproof.lab.topology import LabNode, LabRegion, LabTopology
 from meshproof.model import facts
+from meshproof.model.cni import Cni
 from meshproof.model.facts import PacketOrigin, Probe, ProbeOutcome, ProbeProtocol
 from meshproof.model.facts.shared_rows import RowCollector, Rows
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet, VantageKind
-from meshproof.model.plan import Budgets, Cni
+from meshproof.model.plan import Budgets
 from meshproof.model.sampling import NodeSample, choose_sample, remote_targets, select_pairs
 from meshproof.probes.observers.control_plane.tcp_connect import DatastoreEndpoint, select_endpoints
 from meshproof.probes.observers.mtu.encapsulation import choose_pairs

@@ -11,9 +11,9 @@ import pytest
 from meshproof.kube.errors import ApiError
 from meshproof.kube.view import ENDPOINT_SLICES, SERVICE_NAME_LABEL
 from meshproof.model import facts
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import PortRole, ProbeEndpoint, ProbeOutcome, Underlay, UnderlayPortProbe
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.plan import Encapsulation
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.calico import components as calico

@@ -8,8 +8,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import CloudVpc, ProbeOutcome, ProbeProtocol
-from meshproof.model.plan import Encapsulation, RouteReflectors
+from meshproof.model.plan import RouteReflectors
 from meshproof.model.verdict import Outcome
 from tests.topologies import vary
 from tests.unit.analysis.judges import JUDGES, ids_with_outcome, verdicts

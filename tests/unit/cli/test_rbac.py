@@ -13,9 +13,9 @@ import yaml
 from meshproof.cli.commands import access
 from meshproof.cli.main import main
 from meshproof.kube.errors import ApiError
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Policies
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
-from meshproof.model.plan import Cni
 from meshproof.model.tier import Tier
 from meshproof.probes.preflight import database_names, roles
 from meshproof.probes.runtime.permissions import RbacRule

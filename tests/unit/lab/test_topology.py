@@ -6,7 +6,7 @@ from itertools import combinations
 import pytest
 
 from meshproof.lab.topology import MAX_NODES, TOPOLOGIES, azure_cilium, topology_from_spec, vtep_mac
-from meshproof.model.plan import Cni
+from meshproof.model.cni import Cni
 from meshproof.provision.lab_options import MESH_PROFILES
 
 

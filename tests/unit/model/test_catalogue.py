@@ -7,8 +7,8 @@ import pytest
 
 from meshproof.model.advice import NextCheck
 from meshproof.model.catalogue import CatalogueError, Level, load_catalogue
+from meshproof.model.cni import Cni
 from meshproof.model.fleet import ABSENT_BY_DESIGN, ENABLED_BY, GRANTED_BY, Capability, Fleet
-from meshproof.model.plan import Cni
 from meshproof.model.verdict import Finding, Outcome
 from tests.catalogue_files import write_catalogue
 from tests.topologies import aws_calico, vary

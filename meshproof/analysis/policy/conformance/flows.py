@@ -18,13 +18,14 @@ from meshproof.analysis.policy.conformance.resets import resets_of
 from meshproof.model.advice import NextCheck
 from meshproof.model.cache import cached_on_facts
 from meshproof.model.catalogue import set_in_file
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Enforcement, Gap, PeerKind, Policies, ProbeMode, ProbeOutcome
 from meshproof.model.facts.findings import OUTCOME_TEXT, gap_findings
 from meshproof.model.facts.policy import TEST_PODS_UNUSED
 from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts
-from meshproof.model.plan import DATABASE, Cni, Plan, PolicyPlan
+from meshproof.model.plan import DATABASE, Plan, PolicyPlan
 from meshproof.model.subjects import PathRef, Traffic, extend_location
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Finding, GapReason, Outcome, Verdict, conclude

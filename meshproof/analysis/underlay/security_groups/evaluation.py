@@ -26,18 +26,12 @@ from meshproof.analysis.underlay.security_groups.flow_sets import (
     icmp_detail,
     union,
 )
-from meshproof.model.cni import CILIUM_VXLAN_PORT, GENEVE_PORT, VXLAN_PORT
+from meshproof.model.cni import CILIUM_VXLAN_PORT, GENEVE_PORT, VXLAN_PORT, Encapsulation, Encryption
 from meshproof.model.facts import CloudNetworks, Instance, Inventory, PortRole, SecurityGroup, SecurityRule
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
-from meshproof.model.plan import (
-    DatabasePlan,
-    Encapsulation,
-    Encryption,
-    Plan,
-    RegionPlan,
-)
+from meshproof.model.plan import DatabasePlan, Plan, RegionPlan
 from meshproof.model.subjects import ObjectRef, RegionRef
 from meshproof.model.verdict import Finding
 

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from meshproof.lab.admin import CNI_AGENTS
 from meshproof.lab.calico.control_plane import TYPHA_HEALTH_PORT
 from meshproof.lab.topology import LabTopology
+from meshproof.model.cni import Cni
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Cni
 from tests.trials.faults.model import Fault
 from tests.trials.faults.steps.node import FillEndpointMap, add_link, stop_forwarding, while_down
 from tests.trials.faults.steps.objects import all_of, field_equals, set_container_fields

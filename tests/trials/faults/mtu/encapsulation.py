@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from meshproof.lab.admin import node_location
 from meshproof.lab.network.cloud import ANY_SOURCE, CHECKED, TABLE
 from meshproof.lab.topology import AZURE, CILIUM_PORT, CILIUM_VNI, UNDERLAY_MTU, LabNode, LabTopology
+from meshproof.model.cni import Cni
 from meshproof.model.facts import SecurityRule
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Cni
 from tests.trials.faults.expectations import MESH_PATHS
 from tests.trials.faults.model import Fault, Patch, RunCommand, Step
 from tests.trials.faults.steps.calico import FELIX_CONFIGURATION

@@ -5,8 +5,8 @@ from collections.abc import Iterator, Sequence
 from meshproof.analysis.formation.members import database_of
 from meshproof.lab.admin import node_location
 from meshproof.lab.topology import UNDERLAY_MTU, LabRegion, LabTopology
+from meshproof.model.cni import Cni
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Cni
 from tests.trials.faults.expectations import ids
 from tests.trials.faults.model import Confirm, Fault, NftFilter, RunCommand, Step
 from tests.trials.faults.steps.cloud import router_location

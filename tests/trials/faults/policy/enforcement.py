@@ -7,8 +7,9 @@ from meshproof.lab.admin import node_location
 from meshproof.lab.calico.policy.engine import TABLE as CALICO_TABLE
 from meshproof.lab.cilium.policy.enforcer import TABLE as CILIUM_TABLE
 from meshproof.lab.topology import LabRegion, LabTopology
+from meshproof.model.cni import Cni
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Cni, PolicyPlan
+from meshproof.model.plan import PolicyPlan
 from tests.trials.faults.expectations import DENIALS, ids
 from tests.trials.faults.model import Confirm, Fault, Patch, Step
 from tests.trials.faults.steps.database import NO_ROLLOUT, stateful_set_path

@@ -8,8 +8,8 @@ from datetime import timedelta
 from meshproof.analysis.formation.members import database_of
 from meshproof.lab.admin import LabAdmin, node_location
 from meshproof.lab.topology import LabNode, LabTopology
+from meshproof.model.cni import Cni
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Cni
 from tests.trials.faults.expectations import (
     DATABASE_POD_DOWN,
     DNS_SAMPLES,

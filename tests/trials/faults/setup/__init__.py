@@ -6,7 +6,7 @@ They are planted before `init` runs. The first cause must be `Fault.left_out`, a
 from collections.abc import Iterator
 
 from meshproof.lab.topology import LabTopology
-from meshproof.model.plan import Cni
+from meshproof.model.cni import Cni
 from tests.trials.faults import discover_faults
 from tests.trials.faults.model import Fault
 

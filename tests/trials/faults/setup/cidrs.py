@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from meshproof.lab.topology import LabTopology
-from meshproof.model.plan import Cni
+from meshproof.model.cni import Cni
 from meshproof.model.setup import SetupStep
 from tests.trials.faults import discover_faults
 from tests.trials.faults.model import Fault

@@ -12,9 +12,9 @@ from meshproof.lab.cilium.pki import create_mesh_pki, mesh_secrets
 from meshproof.lab.cilium.settings import ADMIN_SECRET, CLUSTERMESH_SECRET, REMOTE_SECRET, SERVER_SECRET
 from meshproof.lab.network.cloud import TCP
 from meshproof.lab.topology import LabRegion, LabTopology
+from meshproof.model.cni import Cni
 from meshproof.model.facts import SecurityRule
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Cni
 from meshproof.model.setup import SetupStep
 from tests.trials.faults.model import Delete, Fault, Patch, Step
 from tests.trials.faults.steps.cilium import (

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 from meshproof.lab.topology import AZURE, LabRegion, LabTopology
+from meshproof.model.cni import Cni
 from meshproof.model.facts import SecurityRule
-from meshproof.model.plan import Cni
 from meshproof.model.setup import SetupStep
 from tests.trials.faults.model import Fault, Step
 from tests.trials.faults.steps.calico import restart_sessions

@@ -11,7 +11,7 @@ from meshproof.lab.calico import birdconfig
 from meshproof.lab.cilium import datapath
 from meshproof.lab.network.cloud import IPIP, UDP
 from meshproof.lab.topology import CILIUM_PORT, LabNode, LabRegion, LabTopology
-from meshproof.model.plan import Cni
+from meshproof.model.cni import Cni
 from tests.trials.faults.steps.node import python, start_process, stop_process
 
 _DEVICE = "relay0"

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import (
     Addressing,
     Capture,
@@ -23,7 +24,6 @@ from meshproof.model.facts import (
     TunnelInterface,
     Underlay,
 )
-from meshproof.model.plan import Encapsulation
 from meshproof.model.verdict import Outcome
 from meshproof.suites.mtu.test_encapsulation import (
     check_encapsulated,

@@ -5,6 +5,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
+from meshproof.model.cni import Encapsulation, Encryption
 from meshproof.model.facts import (
     BulkTransfer,
     Gap,
@@ -17,7 +18,7 @@ from meshproof.model.facts import (
     ProbeEndpoint,
 )
 from meshproof.model.facts.mtu import DatabasePodMtu
-from meshproof.model.plan import Encapsulation, Encryption, UnderlayPlan
+from meshproof.model.plan import UnderlayPlan
 from meshproof.model.subjects import locate
 from meshproof.model.verdict import Outcome
 from meshproof.suites.mtu.test_path_mtu import (

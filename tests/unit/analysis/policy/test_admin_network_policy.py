@@ -9,8 +9,8 @@ from meshproof.analysis.policy.conformance.closed_world import undeclared_flow_f
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.model import Flow, Protocol
 from meshproof.analysis.policy.read import snapshot_of
+from meshproof.model.cni import Cni
 from meshproof.model.facts import PolicyObject
-from meshproof.model.plan import Cni
 from meshproof.suites.policy.test_rules import test_selectors_are_satisfiable
 from tests.topologies import vary
 from tests.unit.analysis.policy.conformance import policy_world as world

@@ -10,6 +10,7 @@ import pytest
 
 from meshproof.analysis.reachability.localization import localize
 from meshproof.analysis.reachability.performance import affordable_pairs, plan_pairs
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import (
     Conntrack,
     ConntrackTable,
@@ -36,7 +37,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.quality import DataPlane
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Budgets, Encapsulation
+from meshproof.model.plan import Budgets
 from meshproof.model.statistics import binomial_tail, upper_bound
 from meshproof.model.verdict import Outcome
 from meshproof.suites.reachability.test_gray_failures import (

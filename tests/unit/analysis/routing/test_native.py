@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import (
     Addressing,
     CloudRoute,
@@ -14,7 +15,6 @@ from meshproof.model.facts import (
     RouteTarget,
     SecurityRule,
 )
-from meshproof.model.plan import Cni, Encapsulation
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.native import read_addressing, read_datapath
 from meshproof.probes.observers.observer import merge_facts

@@ -16,6 +16,7 @@ from meshproof.analysis.underlay.nodes import (
     plan_port_probes,
     skip_port_checks,
 )
+from meshproof.model.cni import Cni
 from meshproof.model.facts import (
     ClockOffset,
     CloudNetworks,
@@ -33,7 +34,6 @@ from meshproof.model.facts import (
     UnderlayPortProbe,
 )
 from meshproof.model.fleet import VantageKind
-from meshproof.model.plan import Cni
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.observer import families
 from meshproof.suites.underlay.test_vpc import check_peering_lost

@@ -7,9 +7,9 @@ import pytest
 
 from meshproof.analysis.underlay.security_groups.flow_sets import ICMP, IPIP, TCP, UDP
 from meshproof.analysis.underlay.vpc import scope_to_nodes
+from meshproof.model.cni import Encapsulation
 from meshproof.model.facts import CloudRoute, Gap, Instance, RouteTarget, SecurityRule
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Encapsulation
 from meshproof.model.verdict import Outcome
 from meshproof.suites.underlay import test_vpc
 from tests.topologies import vary

@@ -6,8 +6,8 @@ import pytest
 
 from meshproof.analysis.firewall_rules import check_rules
 from meshproof.judge.diagnosis.missing_steps import RegionTraffic
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import Routing, Underlay
-from meshproof.model.plan import Cni, Encapsulation
 from meshproof.model.setup import SetupStep
 from tests.topologies import vary
 from tests.unit.analysis.world import fail_probes, healthy_world

@@ -12,8 +12,8 @@ from meshproof.lab.kubeadm.settings import KubeadmSettings
 from meshproof.lab.launcher import database_engine, select_cni
 from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.topology import aws_calico, azure_cilium, kubeadm, topology_from_spec
+from meshproof.model.cni import Cni
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
-from meshproof.model.plan import Cni
 from meshproof.provision.addons.stage import check_design, selected_addons
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.lab_options import IMAGES_VARIABLE

@@ -11,6 +11,7 @@ import pytest
 
 from meshproof.kube.errors import ApiError, ExecFailed, PodGone
 from meshproof.model.changes import Dependency
+from meshproof.model.cni import Cni
 from meshproof.model.database_condition import DatabaseCondition
 from meshproof.model.decision import state_missing_access
 from meshproof.model.facts import (
@@ -23,7 +24,7 @@ from meshproof.model.facts import (
     ProbeProtocol,
     Routing,
 )
-from meshproof.model.plan import Cni, EgressTarget
+from meshproof.model.plan import EgressTarget
 from meshproof.model.quantity import pod_requests
 from meshproof.model.verdict import GapReason, Outcome, conclude
 from meshproof.probes.observers.calico.addressing import observe_addressing, read_blocks, read_pool

@@ -8,9 +8,9 @@ import pytest
 
 from meshproof.cli.main import main
 from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Policies
 from meshproof.model.fleet import Capability, PodSettings
-from meshproof.model.plan import Cni
 from meshproof.probes import preflight
 from meshproof.probes.preflight import MissingPermissions
 from meshproof.probes.runtime import deploy, rbac

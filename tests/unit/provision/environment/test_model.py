@@ -12,8 +12,9 @@ import pytest
 
 from meshproof.kube.config import default_kubeconfig
 from meshproof.lab.topology import aws_calico
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
-from meshproof.model.plan import Budgets, Cni, DatabasePlan, DnsPlan, Encapsulation, Plan, UnderlayPlan
+from meshproof.model.plan import Budgets, DatabasePlan, DnsPlan, Plan, UnderlayPlan
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.schema import SCHEMA_FILE, schema_text

@@ -9,8 +9,8 @@ import pytest
 import yaml
 
 from meshproof.cli.main import main
+from meshproof.model.cni import Encapsulation, Encryption
 from meshproof.model.facts import SecurityRule
-from meshproof.model.plan import Encapsulation, Encryption
 from meshproof.provision.addons.stage import check_addons
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.environment.model import Environment

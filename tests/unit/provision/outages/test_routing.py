@@ -5,8 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from meshproof.model.cni import Cni
 from meshproof.model.fleet import Capability, OutageMode
-from meshproof.model.plan import Cni, RouteReflectors
+from meshproof.model.plan import RouteReflectors
 from meshproof.provision.outages import OutageError, OutageRequest, kubernetes, pods
 from meshproof.provision.outages.guard import GuardedOutages
 from meshproof.provision.provider import allow_disruption

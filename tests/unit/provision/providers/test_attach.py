@@ -21,9 +21,9 @@ from urllib3.exceptions import ProtocolError
 
 from meshproof.kube.retries import ATTEMPTS
 from meshproof.kube.transport import Transport
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet, VantageKind, VantagePoint
-from meshproof.model.plan import Cni
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.errors import ProvisionError, UnreachableError
 from meshproof.provision.identity import REMOTE_CLUSTER_PATHS

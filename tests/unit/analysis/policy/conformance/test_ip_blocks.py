@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
+from meshproof.model.cni import Cni
 from meshproof.model.facts import PolicyObject
-from meshproof.model.plan import Cni
 from meshproof.model.verdict import Outcome
 from meshproof.suites.policy.test_allowed import test_database_pods_reach_peers_and_dependencies
 from meshproof.suites.policy.test_rules import test_every_selector_matches_something

@@ -8,8 +8,9 @@ import pytest
 
 from meshproof.analysis.policy.conformance.observed import ObservedFlow, is_intended
 from meshproof.lab.topology import DCS_ROLE
+from meshproof.model.cni import Cni
 from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, PortScan, ProbeMode, ProbeOutcome
-from meshproof.model.plan import CLIENT, AllowedFlow, Cni
+from meshproof.model.plan import CLIENT, AllowedFlow
 from meshproof.model.verdict import Outcome
 from meshproof.suites.policy.test_allowed import (
     test_database_pods_reach_peers_and_dependencies,

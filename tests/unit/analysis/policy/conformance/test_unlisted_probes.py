@@ -7,8 +7,9 @@ import pytest
 
 from meshproof.analysis.policy.conformance.observed import ObservedFlow
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
+from meshproof.model.cni import Cni
 from meshproof.model.facts import PolicyObject
-from meshproof.model.plan import DATABASE, Cni
+from meshproof.model.plan import DATABASE
 from tests.topologies import vary
 from tests.unit.analysis.policy.conformance import policy_world as world
 

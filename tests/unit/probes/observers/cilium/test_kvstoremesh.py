@@ -10,8 +10,8 @@ import pytest
 from cryptography import x509
 
 from meshproof.kube.errors import PodGone
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import AccessKind
-from meshproof.model.plan import Cni, Encapsulation
 from meshproof.probes.observers.cilium.api import CliOutput, query_agent
 from meshproof.probes.observers.cilium.federation import observe_federation
 from meshproof.probes.observers.cilium.kvstore import read_command, verify_kvstore_certificate, with_config_file

@@ -15,6 +15,7 @@ import pytest
 
 from meshproof.analysis.parsers.cilium import ListedService, parse_ipcache, parse_status
 from meshproof.kube.errors import ExecFailed, PodGone, ProbeError
+from meshproof.model.cni import Cni, Encapsulation
 from meshproof.model.facts import (
     AccessKind,
     CredentialKind,
@@ -24,7 +25,6 @@ from meshproof.model.facts import (
     NetworkDevice,
     PolicyEndpoint,
 )
-from meshproof.model.plan import Cni, Encapsulation
 from meshproof.probes.observers.cilium.addressing import read_blocks, read_pools
 from meshproof.probes.observers.cilium.api import CliOutput, find_agent, list_agents, query_agent, split_outputs
 from meshproof.probes.observers.cilium.components import read_datapath

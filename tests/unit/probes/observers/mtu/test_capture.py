@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from meshproof.model.plan import Encapsulation, Encryption
+from meshproof.model.cni import Encapsulation, Encryption
 from meshproof.probes.agent.capture import attach_filter
 from meshproof.probes.observers.mtu.capture import (
     SNAP_BYTES,

@@ -4,7 +4,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from meshproof.model.plan import Encapsulation
+from meshproof.model.cni import Encapsulation
 from meshproof.probes.observers.mtu import encapsulation
 from meshproof.probes.runtime.probe_pods import ProbePod
 

@@ -19,11 +19,12 @@ from meshproof.analysis.policy.undeclared.allowed import find_validation_error
 from meshproof.gathering import probe_denial
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import NOT_ADMITTED, OWNED
+from meshproof.model.cni import Cni
 from meshproof.model.facts import Gap, PeerKind, PolicyObject, PolicyRemoval, ProbeMode
 from meshproof.model.facts.flows import FlowAttempt, Flows
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.flows import DeclaredFlow
-from meshproof.model.plan import CLIENT, DATABASE, Cni
+from meshproof.model.plan import CLIENT, DATABASE
 from meshproof.model.verdict import Outcome
 from meshproof.probes import preflight
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
