@@ -21,14 +21,14 @@ from meshproof.model.verdict import Verdict
 from tests.paths import ROOT
 
 OTHER_RESULTS = (
-    "diagnosis.contradictions:Contradiction",
-    "flows:FlowVerdict",
-    "history.anomaly:Anomaly",
-    "parsers.corefile:CorefileProblem",
-    "policy.lint.findings:LintFinding",
-    "policy.model:DeadRule",
+    "analysis.flows:FlowVerdict",
+    "analysis.history.anomaly:Anomaly",
+    "analysis.parsers.corefile:CorefileProblem",
+    "analysis.policy.lint.findings:LintFinding",
+    "analysis.policy.model:DeadRule",
+    "judge.diagnosis.contradictions:Contradiction",
 )
-"""The dataclasses in `meshproof.analysis` that, like a verdict, explain something to the user."""
+"""The dataclasses in `meshproof` that, like a verdict, explain something to the user."""
 MAX_FINDINGS = 3
 UPDATED = defaultdict(set)
 
@@ -121,7 +121,7 @@ def pytest_pyfunc_call(pyfuncitem):
     import_checks()
     updating = os.environ.get("UPDATE_VERDICTS")
     results = UPDATED[path] if updating else set()
-    formats = {resolve_name(f"meshproof.analysis.{name}"): format_other for name in OTHER_RESULTS}
+    formats = {resolve_name(f"meshproof.{name}"): format_other for name in OTHER_RESULTS}
     with pytest.MonkeyPatch.context() as patch:
         for kind, format_result in (formats | {Verdict: format_verdict}).items():
             patch.setattr(kind, "__init__", recording(kind.__init__, format_result, results))
