@@ -80,19 +80,16 @@ def preload():
 
 def fill_caches():
     """Replay a recording, so that no run has to build the grammars, patterns and serializers that all of them use."""
+    from meshproof.fixtures.transport import encode_result
     from meshproof.judge.results import CheckResult
-    from meshproof.model.section import adapter
-    from meshproof.model.verdict import Verdict
-    from meshproof.reporting.loader import FinishedRun
+    from meshproof.model.verdict import inconclusive
     from meshproof.reporting.writer import write_reports
-    from tests.cases.whole_replay import WholeReplay
+    from tests.cases.replays import judge_in_process
 
-    for kind in (Verdict, CheckResult):
-        adapter(kind)
+    encode_result(CheckResult("", "", inconclusive("")))
     # A bug in a check or a report must fail the tests of that, and not every test that uses this server.
     with suppress(Exception), TemporaryDirectory() as folder:
-        replay = WholeReplay(ROOT / "tests/cases/real_faults/calico-probes-peer-asn", Path(folder))
-        write_reports(FinishedRun(replay.run.folder, replay.compliance(with_database_state=True)))
+        write_reports(judge_in_process(ROOT / "tests/cases/real_faults/calico-probes-peer-asn", Path(folder)))
 
 
 def serve(listener):

@@ -20,7 +20,7 @@ from meshproof.model.catalogue import Catalogue, Requirement
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import grouped
 from meshproof.model.subjects import Location
-from meshproof.model.verdict import Finding, Outcome, worst_outcome
+from meshproof.model.verdict import Finding, Outcome, inconclusive, worst_outcome
 from meshproof.storage.selection import SelectedCheck
 
 
@@ -112,25 +112,15 @@ def _wholly_requested(catalogue: Catalogue, requested: Sequence[str], deselected
 
 def _not_started(check: SelectedCheck, entry: Requirement, fleet: Fleet | None, problem: str | None) -> CheckResult:
     """Return the result of a check that did not start: inconclusive, unless the plan or the flags rule it out."""
-    reason = problem or "the run ended before this check"
-    result = CheckResult(check.nodeid, entry.id, "setup", Outcome.INCONCLUSIVE, reason, 0.0, started=False, ended=False)
     skip = entry.skip_verdict(fleet, check.needs) if fleet else None
-    if skip is None:
-        return result
-    return replace(
-        result,
-        verdict=skip.outcome,
-        reason=skip.observed,
-        remedy=skip.remedy or "",
-        opt_in=skip.opt_in,
-        prerequisites=skip.prerequisites,
-    )
+    verdict = replace(skip, expected="") if skip else inconclusive(problem or "the run ended before this check")
+    return CheckResult(check.nodeid, entry.id, verdict, phase="setup", started=False, ended=False)
 
 
 def _merge_phases(nodeid: str, requirement: str, phases: Sequence[CheckResult], lost: str | None) -> CheckResult:
     if lost is not None:
-        return CheckResult(nodeid, requirement, "call", Outcome.INCONCLUSIVE, lost, 0.0, ended=False)
-    deciding_check = max(phases, key=lambda phase: phase.verdict.rank)
+        return CheckResult(nodeid, requirement, inconclusive(lost), ended=False)
+    deciding_check = max(phases, key=lambda phase: phase.outcome.rank)
     return replace(deciding_check, seconds=round(sum(phase.seconds for phase in phases), 3))
 
 
@@ -138,19 +128,19 @@ def _row(requirement: Requirement, checks: tuple[CheckResult, ...], *, partial: 
     """Combine a requirement's checks. `partial` means that an applicable check was deselected."""
     counted = [check for check in checks if not check.is_omitted]
     deciding = counted or list(checks)
-    verdict = worst_outcome(check.verdict for check in deciding)
+    verdict = worst_outcome(check.outcome for check in deciding)
     found_nothing = verdict in (Outcome.MET, Outcome.WAIVED, Outcome.NOT_APPLICABLE) or not counted
     if partial and found_nothing:
         return RequirementResult(
             requirement, Outcome.NOT_COVERED, "only some of its checks were selected", checks, partial=True
         )
-    deciding = sorted((check for check in deciding if check.verdict is verdict), key=lambda check: check.rank)
+    deciding = sorted((check for check in deciding if check.outcome is verdict), key=lambda check: check.rank)
     if verdict is Outcome.NOT_TESTED:  # name the most prerequisites, whatever the order in which the checks ran
-        deciding.sort(key=lambda check: (check.opt_in, -check.steps_to_enable, check.reason))
+        deciding.sort(key=lambda check: (check.verdict.opt_in, -check.steps_to_enable, check.reason))
     reasons = tuple(dict.fromkeys(check.reason for check in deciding))
     # A requirement is met by all of its checks together; for any other verdict the first reason is enough.
     reason = "; ".join(reasons) if verdict is Outcome.MET else reasons[0]
-    return RequirementResult(requirement, verdict, reason, checks, opt_in=deciding[0].opt_in, partial=partial)
+    return RequirementResult(requirement, verdict, reason, checks, opt_in=deciding[0].verdict.opt_in, partial=partial)
 
 
 def _unselected_row(requirement: Requirement, fleet: Fleet | None, *, narrowed: bool) -> RequirementResult:
@@ -197,7 +187,7 @@ def _violations(row: RequirementResult) -> Sequence[LocatedFinding]:
         return [LocatedFinding(Finding("", row.expected, row.reason), Location())]
     if check.violations:
         return check.violations
-    finding = Finding("", row.expected, row.reason, layer=check.layer)
+    finding = Finding("", row.expected, row.reason, layer=check.verdict.layer)
     locations = check.locations or (Location(),)
     return [LocatedFinding(finding, location) for location in locations]
 
@@ -206,7 +196,7 @@ def _as_violation(row: RequirementResult, topology: Topology) -> Violation:
     deciding_check = row.deciding_check
     if deciding_check is None:
         return Violation(row.requirement)
-    return locate_violation(row.requirement, deciding_check.layer, deciding_check.locations, topology)
+    return locate_violation(row.requirement, deciding_check.verdict.layer, deciding_check.locations, topology)
 
 
 def _with_causes(row: RequirementResult, violated: Sequence[Violation], topology: Topology) -> RequirementResult:

@@ -133,8 +133,8 @@ def _unverified_places(row: RequirementResult, results: RunResults) -> list[Plac
     if row.verdict is not Outcome.INCONCLUSIVE or row.partial:
         return []
     decided = (Outcome.MET, Outcome.NOT_APPLICABLE)
-    checks = [check for check in row.checks if check.verdict not in decided and not check.is_omitted]
-    if not all(check.examined and check.locations and not check.lacks_reference for check in checks):
+    checks = [check for check in row.checks if check.outcome not in decided and not check.is_omitted]
+    if not all(check.verdict.examined and check.locations and not check.verdict.lacks_reference for check in checks):
         return []
     gaps = [location for check in checks for location in check.locations]
     down = [place for place in down_places(results.rows) if any(involves(gap, [place]) for gap in gaps)]

@@ -11,7 +11,7 @@ from meshproof.model.cidr import covers
 from meshproof.model.facts import Addressing, Database, Dns, Federation, MeshConfiguration
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Plan
-from meshproof.model.subjects import RegionRef, locate
+from meshproof.model.subjects import RegionRef
 from meshproof.model.unreachable import REQUIREMENT, UnreachableCluster, depends_on
 from meshproof.model.verdict import Decision, Finding, Status
 from meshproof.storage.facts import FactReader
@@ -120,15 +120,14 @@ def _attributed(
 
 
 def _replace_symptoms(result: CheckResult, symptoms: Collection[Finding], change: Finding) -> CheckResult:
-    others = [located for located in result.violations if located.finding not in symptoms]
-    return replace(
-        result,
-        reason=f"{change.subject}: {change.observed}",
-        cause=change.cause or "",
-        findings=(change, *(finding for finding in result.findings if finding not in symptoms)),
-        violations=(LocatedFinding(change, locate(change.subject)), *others),
-        decisions=tuple(dict.fromkeys(filter(None, (change.decision, *result.decisions)))),
+    findings = result.verdict.findings
+    verdict = replace(
+        result.verdict,
+        observed=f"{change.subject}: {change.observed}",
+        cause=change.cause,
+        findings=(change, *(finding for finding in findings if finding not in symptoms)),
     )
+    return replace(result, verdict=verdict, replaced=(*result.replaced, *filter(symptoms.__contains__, findings)))
 
 
 def _mark_symptoms(result: CheckResult, symptoms: Collection[Finding], change: Finding, cause: str) -> CheckResult:
@@ -144,6 +143,5 @@ def _mark_symptoms(result: CheckResult, symptoms: Collection[Finding], change: F
         finding = replace(finding, setting=None, correction=None, layer=None, effects=(), refutes=())
         return replace(finding, cause=change.cause, advice=change.advice, symptom_of=cause)
 
-    violations = tuple(replace(located, finding=mark(located.finding)) for located in result.violations)
-    findings = tuple(map(mark, result.findings))
-    return replace(result, violations=violations, findings=findings, cause=violations[0].finding.cause or "")
+    findings = tuple(map(mark, result.verdict.findings))
+    return replace(result, verdict=replace(result.verdict, findings=findings, cause=findings[0].cause))

@@ -39,7 +39,7 @@ def _has_evaluated_facts(check: CheckResult) -> bool:
 
     An unmet check with a `gap_reason`, such as a missing permission, does not count.
     """
-    if check.verdict is Outcome.MET:
+    if check.outcome is Outcome.MET:
         return True
     if check.gap_reason is not None:
         return False
@@ -48,7 +48,7 @@ def _has_evaluated_facts(check: CheckResult) -> bool:
 
 def _lacks_only_all_outages(row: RequirementResult) -> bool:
     check = row.deciding_check
-    return check is not None and check.needs_all_outages
+    return check is not None and check.verdict.needs_all_outages
 
 
 def _worst(effects: Iterable[GateEffect]) -> GateEffect:
@@ -149,7 +149,7 @@ class Gate:
         """Return what one of a check's decisions contributes to the exit code."""
         if decision.opt_in and check.supplementary:
             return GateEffect()
-        in_scope = self._in_scope(requirement, check.verdict, opt_in=check.opt_in or decision.opt_in)
+        in_scope = self._in_scope(requirement, check.outcome, opt_in=check.verdict.opt_in or decision.opt_in)
         return self._effect(decision, in_scope=in_scope)
 
     def effect_of(self, row: RequirementResult) -> GateEffect:

@@ -32,6 +32,7 @@ def with_repetitions(results: Iterable[CheckResult], run: Run) -> list[CheckResu
             remarks += (
                 "the clusters were still changing during the last repetition; run again when they have settled",
             )
-        return replace(result, remarks=result.remarks + remarks, evidence=tuple(map(log.locate, result.evidence)))
+        verdict = replace(result.verdict, remarks=result.verdict.remarks + remarks)
+        return replace(result, verdict=verdict, evidence=tuple(map(log.locate, result.evidence)))
 
     return list(map(annotate, results))

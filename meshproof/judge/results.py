@@ -1,7 +1,7 @@
 """The results of checks, of requirements and of a run."""
 
-from dataclasses import dataclass
-from typing import Self
+from dataclasses import KW_ONLY, dataclass
+from functools import cached_property
 
 from meshproof.judge.diagnosis.root_cause import (
     LocatedFinding,
@@ -23,95 +23,87 @@ class CheckResult:
     """The result of one phase of a check.
 
     Attributes:
+        verdict: with the decision on each finding.
         phase: "setup", "call" or "teardown".
-        reason: the observed state or the error.
-        expected: the required state; "" if the check produced no verdict.
-        subjects: the distinct subjects of the findings.
-        locations: the distinct locations of those subjects.
-        gap_reason: why facts are missing, from the first finding or from the error that ended the check.
-        layer: the layer assigned by the check; None means the requirement's layer.
-        opt_in: not tested only because an optional feature is off.
-        needs_all_outages: not tested only because the run lacks `--outages all`.
-        waivers: the waivers that matched a violation.
-        findings: the first `MAX_FINDINGS` violations and gaps.
+        waivers: those that matched a violation.
         repeat: the command that verifies the requirement again.
+        error_reason: why facts are missing, if an error ended the check.
         traceback: set if the phase ended with an unexpected exception.
         started: False if the run ended before this check.
         ended: False if it did not start, or its worker was lost.
-        prerequisites: what the user must grant before the check can run, in order.
-        lacks_reference: the verdict would be violated but for a gap in the check's reference data.
-        violations: all findings of a violated verdict that are not gaps.
-        decisions: how the check's findings count for the gate (status and reason), without duplicates.
         supplementary: the other checks of its requirement suffice without it.
+        replaced: the symptoms of an added or removed region, for which the verdict's first finding now stands.
     """
 
     nodeid: str
     requirement: str
-    phase: str
-    verdict: Outcome
-    reason: str
-    seconds: float
-    expected: str = ""
-    cause: str = ""
-    remarks: tuple[str, ...] = ()
+    verdict: Verdict
+    _: KW_ONLY
+    phase: str = "call"
+    seconds: float = 0.0
     evidence: tuple[EvidenceRecord, ...] = ()
-    remedy: str = ""
-    subjects: tuple[str, ...] = ()
-    locations: tuple[Location, ...] = ()
-    gap_reason: GapReason | None = None
-    layer: Layer | None = None
-    opt_in: bool = False
-    needs_all_outages: bool = False
     waivers: tuple[Waiver, ...] = ()
-    examined: int = 0
-    findings: tuple[Finding, ...] = ()
     repeat: str = ""
+    error_reason: GapReason | None = None
     traceback: str = ""
     started: bool = True
     ended: bool = True
-    prerequisites: tuple[str, ...] = ()
-    violations: tuple[LocatedFinding, ...] = ()
-    decisions: tuple[Decision, ...] = ()
     supplementary: bool = False
-    lacks_reference: bool = False
+    replaced: tuple[Finding, ...] = ()
 
-    @classmethod
-    def of(cls, nodeid: str, requirement: str, verdict: Verdict) -> Self:
-        """Build the result of a check's pytest call phase from its verdict."""
-        subjects = [finding.subject for finding in verdict.findings]
-        return cls(
-            nodeid=nodeid,
-            requirement=requirement,
-            phase="call",
-            verdict=verdict.outcome,
-            reason=verdict.observed,
-            seconds=0.0,
-            expected=verdict.expected,
-            cause=verdict.cause or "",
-            remarks=verdict.remarks,
-            remedy=verdict.remedy or "",
-            subjects=tuple(dict.fromkeys(subjects)),
-            locations=tuple(dict.fromkeys(map(locate, subjects))),
-            gap_reason=verdict.findings[0].reason if verdict.findings else None,
-            layer=verdict.layer,
-            opt_in=verdict.opt_in,
-            needs_all_outages=verdict.needs_all_outages,
-            examined=verdict.examined,
-            findings=verdict.findings[:MAX_FINDINGS],
-            prerequisites=verdict.prerequisites,
-            violations=tuple(LocatedFinding(finding, locate(finding.subject)) for finding in verdict.violations),
-            decisions=verdict.decisions,
-            lacks_reference=verdict.lacks_reference,
-        )
+    @property
+    def outcome(self) -> Outcome:
+        """The outcome of the verdict."""
+        return self.verdict.outcome
+
+    @property
+    def reason(self) -> str:
+        """The observed state, or the error."""
+        return self.verdict.observed
+
+    @property
+    def findings(self) -> tuple[Finding, ...]:
+        """The violations and gaps that the reports list."""
+        return self.verdict.findings[:MAX_FINDINGS]
+
+    @cached_property
+    def violations(self) -> tuple[LocatedFinding, ...]:
+        """All violations, with their locations."""
+        return tuple(LocatedFinding(finding, locate(finding.subject)) for finding in self.verdict.violations)
+
+    @property
+    def subjects(self) -> tuple[str, ...]:
+        """The distinct subjects of what the check found."""
+        return tuple(dict.fromkeys(finding.subject for finding in self._found))
+
+    @cached_property
+    def locations(self) -> tuple[Location, ...]:
+        """The distinct locations of what the check found."""
+        return tuple(dict.fromkeys(locate(finding.subject) for finding in self._found))
+
+    @property
+    def _found(self) -> tuple[Finding, ...]:
+        return (*self.replaced, *self.verdict.findings[1:]) if self.replaced else self.verdict.findings
+
+    @cached_property
+    def decisions(self) -> tuple[Decision, ...]:
+        """The distinct decisions on the findings."""
+        replaced = filter(None, (finding.decision for finding in self.replaced))
+        return tuple(dict.fromkeys((*self.verdict.decisions, *replaced)))
+
+    @property
+    def gap_reason(self) -> GapReason | None:
+        """Why facts are missing, from the first finding or from the error that ended the check."""
+        return next((finding.reason for finding in self.findings), None) or self.error_reason
 
     def decisions_in(self, requirement: Requirement) -> tuple[Decision, ...]:
         """Return the `Decision`s on whether the check's findings fail the run; without any, that for its verdict."""
-        return self.decisions or decide_outcome(self.verdict, requirement)
+        return self.decisions or decide_outcome(self.outcome, requirement)
 
     @property
     def advisory(self) -> bool:
         """Whether the findings that give the check its verdict are all advisories."""
-        binding = Status.FAILS if self.verdict is Outcome.VIOLATED else Status.UNDECIDED
+        binding = Status.FAILS if self.outcome is Outcome.VIOLATED else Status.UNDECIDED
         return bool(self.decisions) and all(decision.status is not binding for decision in self.decisions)
 
     @property
@@ -122,12 +114,12 @@ class CheckResult:
     @property
     def steps_to_enable(self) -> int:
         """The number of prerequisites that the user must grant before the check can run; at least 1."""
-        return max(1, len(self.prerequisites))
+        return max(1, len(self.verdict.prerequisites))
 
     @property
     def is_omitted(self) -> bool:
         """Whether the result is a supplementary check that was skipped, which leaves the verdict to the others."""
-        return self.supplementary and self.opt_in
+        return self.supplementary and self.verdict.opt_in
 
 
 @dataclass(frozen=True)
@@ -168,27 +160,27 @@ class RequirementResult:
     @property
     def deciding_check(self) -> CheckResult | None:
         """The check that decided the verdict."""
-        candidates = (check for check in self.checks if check.verdict is self.verdict)
+        candidates = (check for check in self.checks if check.outcome is self.verdict)
         return min(candidates, key=lambda check: check.rank, default=None)
 
     @property
     def expected(self) -> str:
         """The required state, as the deciding checks word it; the requirement's title if none does."""
         checks = sorted(self.checks, key=lambda check: check.rank)
-        stated = [check.expected for check in checks if check.verdict is self.verdict]
+        stated = [check.verdict.expected for check in checks if check.outcome is self.verdict]
         relevant = stated if self.verdict is Outcome.MET else stated[:1]
         return "; ".join(filter(None, dict.fromkeys(relevant))) or self.requirement.title
 
     @property
     def prerequisites(self) -> tuple[str, ...]:
         """What the user must grant before the requirement can be tested, in order; empty if nothing is named."""
-        return next((check.prerequisites for check in self.checks if check.reason == self.reason), ())
+        return next((check.verdict.prerequisites for check in self.checks if check.reason == self.reason), ())
 
     def enabling_step(self, file: str) -> str:
         """Return what to do so that an untested requirement is tested, naming the environment `file`; or ""."""
         if self.verdict is not Outcome.NOT_TESTED:
             return ""
-        remedies = (check.remedy for check in self.checks if check.reason == self.reason)
+        remedies = (check.verdict.remedy or "" for check in self.checks if check.reason == self.reason)
         return next(remedies, "").replace(FILE, file)
 
     @property
@@ -236,7 +228,7 @@ class RequirementResult:
     @property
     def remarks(self) -> tuple[str, ...]:
         """The distinct remarks of the requirement's checks."""
-        return tuple(dict.fromkeys(remark for check in self.checks for remark in check.remarks))
+        return tuple(dict.fromkeys(remark for check in self.checks for remark in check.verdict.remarks))
 
 
 @dataclass(frozen=True)

@@ -20,14 +20,14 @@ def with_unreachable(
     If a cluster became unreachable during the run, the results that were met become inconclusive.
     """
     if late := [cluster for cluster in clusters if cluster.during_run]:
-        results = [_outdated(result, late) if result.verdict is Outcome.MET else result for result in results]
+        results = [_outdated(result, late) if result.outcome is Outcome.MET else result for result in results]
     verdict = unreachable_verdict(clusters)
     own = (result for result in results if result.requirement == REQUIREMENT)
     reported = {(finding, finding.status) for result in own for finding in result.findings}
     if all((finding, finding.status) in reported for finding in verdict.findings):
         return selected, results
     check = SelectedCheck(_NODE_ID, REQUIREMENT, needs_environment=True)
-    return [check, *selected], [CheckResult.of(_NODE_ID, REQUIREMENT, verdict), *results]
+    return [check, *selected], [CheckResult(_NODE_ID, REQUIREMENT, verdict), *results]
 
 
 def _outdated(met: CheckResult, clusters: Sequence[UnreachableCluster]) -> CheckResult:
@@ -37,6 +37,8 @@ def _outdated(met: CheckResult, clusters: Sequence[UnreachableCluster]) -> Check
     """
     error = "its cluster became unreachable during the run"
     gaps = [Gap(cluster.region, "the present state", error, reason=GapReason.UNOBSERVED) for cluster in clusters]
-    verdict = conclude(expected=met.expected, examined=met.examined, gaps=gaps, remarks=[*met.remarks, met.reason])
-    result = CheckResult.of(met.nodeid, met.requirement, verdict)
-    return replace(result, seconds=met.seconds, evidence=met.evidence, repeat=met.repeat)
+    earlier = met.verdict
+    remarks = [*earlier.remarks, earlier.observed]
+    return replace(
+        met, verdict=conclude(expected=earlier.expected, examined=earlier.examined, gaps=gaps, remarks=remarks)
+    )

@@ -29,7 +29,7 @@ def watch_gate(
     checks = []
     for requirement, found in verdicts.items():
         verdict, applied = decide_verdict(found, Context(catalogue.get(requirement), waivers, today))
-        result = CheckResult.of(f"suites/survival/watch.py::{requirement}", requirement, verdict)
+        result = CheckResult(f"suites/survival/watch.py::{requirement}", requirement, verdict)
         checks.append(replace(result, evidence=evidence, waivers=applied))
     selected = [SelectedCheck(check.nodeid, check.requirement, needs_environment=True) for check in checks]
     reported, phases = with_unreachable(selected, checks, fleet.unreachable)

@@ -376,6 +376,11 @@ class Findings:
         self.examined += other.examined
 
 
+def inconclusive(reason: str) -> Verdict:
+    """Return the verdict for a check that gave none, as after an error."""
+    return Verdict(Outcome.INCONCLUSIVE, "", reason)
+
+
 def not_applicable(expected: str, reason: str) -> Verdict:
     """Return a not-applicable verdict, for a component that the plan lacks. Never derive one from facts."""
     return Verdict(Outcome.NOT_APPLICABLE, expected, reason)

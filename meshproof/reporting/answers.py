@@ -262,7 +262,7 @@ def _sentence(basis: Basis, run: _Run) -> str:
 
 def _gap_sentence(basis: Basis) -> str:
     """Return an answer's sentence that says where facts are missing, such as "No result in us-east-1"; or ""."""
-    checks = (check for row in basis.undecided for check in row.checks if check.verdict is Outcome.INCONCLUSIVE)
+    checks = (check for row in basis.undecided for check in row.checks if check.outcome is Outcome.INCONCLUSIVE)
     gaps = [location for check in checks for location in check.locations]
     return f"No result {describe_locations(gaps)}".rstrip() if gaps else ""
 

@@ -1,4 +1,4 @@
-"""Build the content of compliance.json, with the root cause and contradictions, from a run's results and facts."""
+"""Build the content of compliance.json from a run's judgement and facts."""
 
 import getpass
 import os
@@ -9,35 +9,28 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
-from meshproof.judge.diagnosis.contradictions import Contradiction, MeshFacts, find_contradictions
-from meshproof.judge.diagnosis.policy_disagreements import find_disagreements
+from meshproof.judge.diagnosis.contradictions import Contradiction
 from meshproof.judge.diagnosis.root_cause import LocatedFinding, RootCause
-from meshproof.judge.diagnosis.traced_losses import traced_losses
 from meshproof.judge.gate import Gate
+from meshproof.judge.judgement import Judgement
 from meshproof.judge.results import CheckResult, RequirementResult
 from meshproof.kube.redaction import MASK, redact
-from meshproof.logs import ignore_errors
 from meshproof.model.advice import Command, Fix, Kubectl, NextCheck
 from meshproof.model.catalogue import FILE, Requirement
 from meshproof.model.facts import (
-    Addressing,
     Components,
     Database,
     DatabasePorts,
     Enforcement,
-    Federation,
-    Forwarding,
     IdleConnections,
     Inventory,
     Mtu,
     PacketLoss,
     PathPerformance,
-    Policies,
     ReachabilityMatrix,
     References,
-    Routing,
 )
 from meshproof.model.facts.trace import TRACES, Traces
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
@@ -112,6 +105,22 @@ class Report:
     file: str = FILE
     whole_run: str = f"meshproof run {FILE}"
     database: PresentState | None = None
+    contradictions: tuple[Contradiction, ...] = ()
+
+    @classmethod
+    def of(cls, run: Run, environment: str, fleet: Fleet | None, judgement: Judgement) -> Self:
+        """Return the report of a judged run."""
+        return cls(
+            run,
+            environment,
+            fleet,
+            judgement.gate,
+            judgement.exit_code,
+            bugs=judgement.bugs,
+            stopped=judgement.stopped,
+            database=PresentState.of(judgement.database) if judgement.database else None,
+            contradictions=judgement.contradictions,
+        )
 
     def family[F](self, name: str, default: F) -> F:
         """Return the run's facts with this name, such as "routing"; `default` if they are missing or unreadable."""
@@ -233,7 +242,7 @@ def _data(report: Report) -> dict[str, Any]:
         "requirements": [_row(row, report, (*_trace_files(row, traces), *plan)) for row in gate.results.rows],
         "root_cause": causes[0] if causes else None,
         "other_causes": causes[1:],
-        "contradictions": _contradictions(report, fleet, traced) if fleet and gate.results.root_cause else (),
+        "contradictions": report.contradictions,
         "traces": traces,
         "untraced": list(dict.fromkeys(gap.error for gap in traced.gaps)),
         "outages": outages,
@@ -326,7 +335,7 @@ def _row(row: RequirementResult, report: Report, shared: Sequence[EvidenceRecord
         reason=row.reason,
         prerequisites=row.prerequisites,
         method=requirement.method,
-        cause=deciding.cause if deciding else "",
+        cause=deciding.verdict.cause or "" if deciding else "",
         remedy=row.enabling_step(report.file) or _row_advice(row),
         confirm=report.confirm(row),
         repeat=deciding.repeat if deciding else "",
@@ -345,8 +354,18 @@ def _row(row: RequirementResult, report: Report, shared: Sequence[EvidenceRecord
 
 
 def _check_entry(check: CheckResult, row: RequirementResult, gate: Gate) -> CheckEntry:
-    fails_gate = bool(gate.effect_of_check(row.requirement, check).exit_code)
-    return CheckEntry.model_validate(check, from_attributes=True).model_copy(update={"fails_gate": fails_gate})
+    return CheckEntry(
+        nodeid=check.nodeid,
+        verdict=check.outcome,
+        reason=check.reason,
+        phase=check.phase,
+        seconds=check.seconds,
+        expected=check.verdict.expected,
+        examined=check.verdict.examined,
+        findings=check.findings,
+        traceback=check.traceback,
+        fails_gate=bool(gate.effect_of_check(row.requirement, check).exit_code),
+    )
 
 
 def _user() -> str:
@@ -366,31 +385,6 @@ def _commit(root: Path) -> str | None:
     except OSError, subprocess.SubprocessError:
         return None
     return process.stdout.strip()
-
-
-def _contradictions(report: Report, fleet: Fleet, traced: Traces) -> tuple[Contradiction, ...]:
-    """Return control plane and policy state that contradicts the probes. Missing or unreadable facts are ignored."""
-    found: list[Contradiction] = []
-    if _gathered(report.run, "inventory", "addressing", "reachability"):
-        observed = MeshFacts(
-            report.inventory,
-            report.family("addressing", Addressing((), ())),
-            report.family("reachability", ReachabilityMatrix((), (), ())),
-            report.family("routing", Routing((), ())),
-            report.family("forwarding", Forwarding((), ())),
-            report.family("federation", Federation()),
-        )
-        found += find_contradictions(fleet.plan, observed, traced_losses(traced.traces))
-    if _gathered(report.run, "policies", "enforcement"):
-        policies = report.family("policies", Policies((), ()))
-        # NET-POL-022 reports invalid policy objects.
-        with ignore_errors("comparing policies with probes", ValueError, TypeError, LookupError):
-            found += find_disagreements(fleet.plan, policies, report.family("enforcement", Enforcement((), ())))
-    return tuple(found)
-
-
-def _gathered(run: Run, *families: str) -> bool:
-    return all(facts_file(run.facts, family).exists() for family in families)
 
 
 def _setting(findings: Sequence[LocatedFinding]) -> Setting | None:
@@ -429,10 +423,10 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
     """Return `root_cause`, or one of `other_causes`, for compliance.json."""
     row = report.gate.results.row(cause.requirement)
     check, findings = row.deciding_check, list(dict.fromkeys(located.finding for located in cause.findings))
-    observed, text = row.reason, check.cause if check else ""
+    observed, text = row.reason, check.verdict.cause or "" if check else ""
     is_step = any(finding.correction for finding in findings)
     if check and (is_step or len(findings) < len(check.violations)):
-        part = conclude(expected=check.expected, examined=check.examined, violations=findings, gaps=())
+        part = conclude(expected=check.verdict.expected, examined=check.verdict.examined, violations=findings, gaps=())
         observed, text = part.observed, part.cause or ""
     also: list[str] = []
     if len(findings) > 1:  # only the count is replaced, because a check may have appended a caveat

@@ -1,36 +1,51 @@
 """Replay a recording, and make the assertions that hold for every run.
 
-Both functions return the content of compliance.json, with the lines of the last screen as `screen`. They write the
-reports to `reports`/latest.
+Both `replay_` functions return the content of compliance.json, with the lines of the last screen as `screen`.
+They write the reports to `reports`/latest.
 """
 
 import json
 import subprocess
 import sys
+from dataclasses import replace
 
+from meshproof.gathering.replay import Recording
+from meshproof.judge.replay import judge_recording
+from meshproof.judge.run import Request
+from meshproof.reporting.compliance import Report, build_compliance
 from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.model import Compliance
 from meshproof.reporting.terminal import SCREEN_COLUMNS, format_summary
 from meshproof.reporting.writer import write_reports
+from meshproof.storage.run_folder import begin_run
 from tests.cases.broken_objects import assert_fixes_are_for_what_was_broken
 from tests.cases.stored_causes import NAMES, assert_stored_causes
-from tests.cases.whole_replay import WholeReplay
 from tests.paths import ROOT
 from tests.report_marks import assert_marks_follow_decisions
 from tests.screen import assert_fits_on_screen
 from tests.stored_verdicts import assert_answers_agree_with_gate
 
 
-def replay_in_process(recording, reports, exit_code=1):
-    """Replay all requirements without starting pytest, which would take as long as the checks and the reports."""
-    replay = WholeReplay(recording, reports)
+def judge_in_process(recording, reports, requirements=""):
+    """Return the `FinishedRun` of a replay of the requirements, which are separated by spaces; all of them for ""."""
+    source, names = Recording(recording), tuple(requirements.split())
+    run = begin_run(reports, source.environment)
     command = f"meshproof replay {_as_argument(recording)}"
-    compliance = replay.compliance(with_database_state=True, replay=replay.source.provenance, whole_run=command)
-    write_reports(FinishedRun(replay.run.folder, compliance), allure=None)
-    lines = format_summary(compliance, "compliance.html", "", SCREEN_COLUMNS, lambda text, **_: text)
+    filters = tuple(f"--requirement {name}" for name in names)
+    request = Request(requirements=names, filters=filters, repeat=lambda name: f"{command} --requirement {name}")
+    report = Report.of(run, source.environment, *judge_recording(source, run, request))
+    report = replace(report, replay=source.provenance, whole_run=command)
+    return FinishedRun(run.folder, build_compliance(report))
+
+
+def replay_in_process(recording, reports, exit_code=1, requirements=""):
+    """Replay without starting pytest, which would take as long as the checks and the reports."""
+    finished = judge_in_process(recording, reports, requirements)
+    write_reports(finished, allure=None)
+    lines = format_summary(finished.compliance, "compliance.html", "", SCREEN_COLUMNS, lambda text, **_: text)
     output = "\n".join(["[00:00] the last line of progress", *lines])
-    assert compliance.run.exit == exit_code, output
-    return _checked_report(recording, reports, output, is_whole=True)
+    assert finished.compliance.run.exit == exit_code, output
+    return _checked_report(recording, reports, output, is_whole=not requirements)
 
 
 def replay_with_pytest(recording, requirements, reports, exit_code=1):

@@ -13,7 +13,8 @@ from unittest.mock import patch
 import pytest
 
 from meshproof.fixtures.environment import current_fleet, live_source
-from meshproof.fixtures.requirements import is_disruptive, needs_live_environment, requirement_of
+from meshproof.fixtures.facts import check_of
+from meshproof.fixtures.requirements import is_disruptive, requirement_of
 from meshproof.fixtures.run import RUN
 from meshproof.judge.checks import Check
 from meshproof.model.fleet import Fleet
@@ -98,7 +99,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_collection_modifyitems(items: list[Any]) -> None:
     """Deselect the checks that are disruptive or need a live environment: they make requests of their own."""
-    items[:] = [item for item in items if not needs_live_environment(item) and not is_disruptive(item)]
+    items[:] = [item for item in items if not check_of(item).needs_live_environment and not is_disruptive(item)]
 
 
 def pytest_runtest_call(item: Any) -> None:

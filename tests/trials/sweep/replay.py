@@ -1,19 +1,23 @@
 """Replay recorded observers with one failing request at a time, and compare the verdicts."""
 
 from collections import Counter, deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
-from unittest.mock import Mock
 
-from meshproof.judge.checks import Check, call_check
+from meshproof.judge.checks import Check
+from meshproof.judge.evaluation import CheckEvaluator
 from meshproof.model.cache import cached_on_facts
+from meshproof.model.catalogue import load_catalogue
 from meshproof.model.errors import RequirementInconclusive
-from meshproof.model.plan import Plan
-from meshproof.model.verdict import Outcome, Verdict
+from meshproof.model.fleet import Fleet
+from meshproof.model.verdict import Outcome
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.storage.run_folder import Run
 from tests.trials.sweep.failures import REPEAT
 from tests.trials.sweep.recording import SweepRecording
 from tests.trials.sweep.transport import InjectionPoint, Request, SweepTransport
@@ -45,22 +49,20 @@ class SweepResult:
     flips: list[str] = field(default_factory=list)
 
 
-def evaluate(check: Check, plan: Plan, families: Mapping[str, Any]) -> ReplayedVerdict:
-    """Call a check without pytest, and return its verdict: inconclusive if its facts are absent or an exception."""
+def evaluate(checks: Iterable[Check], fleet: Fleet, facts: Mapping[str, Any]) -> dict[Check, ReplayedVerdict]:
+    """Return the judge's verdict for each check. A family of `facts` can be the exception that its observer raised."""
 
-    def lookup(name: str) -> object:
-        value = {**families, "plan": plan, "evidence": Mock()}.get(name, LookupError(name))
-        if isinstance(value, Exception):
+    def read(name: str) -> object:
+        if isinstance(value := facts.get(name, LookupError(name)), Exception):
             raise RequirementInconclusive(str(value))
         return value
 
-    try:
-        verdict = call_check(check.function, lookup)
-    except Exception as error:
-        verdict = Verdict(
-            Outcome.VIOLATED if isinstance(error, AssertionError) else Outcome.INCONCLUSIVE, "", repr(error)
-        )
-    return ReplayedVerdict(verdict.outcome, verdict.observed, verdict.examined, check.inputs)
+    evaluator = CheckEvaluator(Run("sweep", Path(), datetime.now(UTC)), load_catalogue(), fleet, read)
+    verdicts = {check: evaluator.call(check) for check in checks}
+    return {
+        check: ReplayedVerdict(verdict.outcome, verdict.observed, verdict.examined, check.inputs)
+        for check, verdict in verdicts.items()
+    }
 
 
 def is_flip(before: ReplayedVerdict, after: ReplayedVerdict, failure: str) -> bool:
@@ -88,7 +90,7 @@ def select_points(counts: Counter[Request], sample: int | None) -> list[Injectio
 
 @cached_on_facts
 def _baseline(recording: SweepRecording) -> dict[Check, ReplayedVerdict]:
-    return {check: evaluate(check, recording.fleet.plan, recording.facts) for check in recording.checks}
+    return evaluate(recording.checks, recording.fleet, recording.facts)
 
 
 def sweep(recording: SweepRecording, family: str, sample: int | None = None) -> SweepResult:
@@ -97,13 +99,13 @@ def sweep(recording: SweepRecording, family: str, sample: int | None = None) -> 
     After each failure, the checks that read those facts are evaluated again; see `is_flip`. `sample` limits the number
     of failures that are replayed.
     """
-    plan, result = recording.fleet.plan, SweepResult()
+    result = SweepResult()
     baseline = {check: baseline for check, baseline in _baseline(recording).items() if family in baseline.families}
     recent = deque([(recording.facts[family], baseline)], maxlen=4)
     for point, facts in _observations(recording, family, result, sample):
         evaluated = next((verdicts for known, verdicts in recent if known == facts), {})
         if not evaluated:
-            evaluated = {check: evaluate(check, plan, recording.facts | {family: facts}) for check in baseline}
+            evaluated = evaluate(baseline, recording.fleet, recording.facts | {family: facts})
             recent.append((facts, evaluated))
         for check, before in baseline.items():
             after = evaluated[check]

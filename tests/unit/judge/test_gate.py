@@ -9,7 +9,7 @@ from meshproof.judge.gate import Gate
 from meshproof.judge.results import CheckResult, RequirementResult, RunResults
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.plan import GateScope
-from meshproof.model.verdict import Outcome
+from meshproof.model.verdict import Outcome, Verdict, not_tested
 from meshproof.reporting.gate import describe_coverage
 from meshproof.storage.selection import SelectedCheck
 
@@ -17,7 +17,7 @@ TWO_REGIONS = "DB-SURV-006"
 
 
 def headline(requirement, outcome, reason, **fields):
-    check = CheckResult("test", requirement, "setup", outcome, reason, 0.0, **fields)
+    check = CheckResult("test", requirement, Verdict(outcome, "", reason, **fields), phase="setup")
     rows = (
         RequirementResult(load_catalogue().get("NET-ADDR-001"), Outcome.MET, ""),
         RequirementResult(load_catalogue().get(requirement), outcome, reason, (check,), opt_in=True),
@@ -47,8 +47,8 @@ def test_any_other_undecided_requirement_is_incomplete(requirement, outcome, rea
 
 def test_the_reason_with_the_most_prerequisites_is_reported():
     checks = [
-        CheckResult("one", TWO_REGIONS, "setup", Outcome.NOT_TESTED, "needs a key with a long name", 0.0),
-        CheckResult("two", TWO_REGIONS, "setup", Outcome.NOT_TESTED, "needs x and y", 0.0, prerequisites=("x", "y")),
+        CheckResult("one", TWO_REGIONS, not_tested("", "needs a key with a long name")),
+        CheckResult("two", TWO_REGIONS, not_tested("", "needs x and y", prerequisites=("x", "y"))),
     ]
     selected = [SelectedCheck(check.nodeid, TWO_REGIONS, True) for check in checks]
     results = aggregate_results(load_catalogue(), selected, checks, lost={}, fleet=None, narrowed=False)

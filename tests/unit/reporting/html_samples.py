@@ -12,7 +12,7 @@ from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import AgentHealth, Probe, ProbeEndpoint, ProbeOutcome, ProbeProtocol, ReachabilityMatrix
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import GateScope
-from meshproof.model.subjects import RegionRef, locate
+from meshproof.model.subjects import RegionRef
 from meshproof.model.verdict import Finding, Outcome, Verdict
 from meshproof.reporting.compliance import Report, build_compliance
 from meshproof.reporting.loader import FinishedRun
@@ -45,29 +45,21 @@ def finished_run(folder, violated=None, *, problem=None, outage=None, **facts):
         write_facts(facts_file(run.facts, family), value)
     ids = [requirement.id for requirement in catalogue.requirements]
     checks = [
-        CheckResult(
-            name,
-            name,
-            "call",
-            Outcome.VIOLATED,
-            text,
-            0,
-            text,
-            text,
-            (text,),
-            remedy=text,
-            subjects=(text,),
-            locations=(locate(text),),
-            decisions=decided(name, Verdict(Outcome.VIOLATED, "", "", (Finding(RegionRef("a"), "", text),))).decisions,
-        )
+        CheckResult(name, name, _violation(name, text))
         if (text := (violated or {}).get(name))
-        else CheckResult(name, name, "call", Outcome.MET, "fine", 0, evidence=evidence)
+        else CheckResult(name, name, Verdict(Outcome.MET, "", "fine"), evidence=evidence)
         for name in (() if problem else ids)
     ]
     fleet, selected = read_optional(run.fleet, Fleet), [SelectedCheck(name, name, False) for name in ids]
     results = aggregate_results(catalogue, selected, checks, lost={}, fleet=fleet, narrowed=False, problem=problem)
     gate = Gate(results, "must", GateScope(), (), run.started.date())
     return FinishedRun(folder, build_compliance(Report(run, "prod", fleet, gate, gate.exit_code, problem)))
+
+
+def _violation(requirement, text):
+    return decided(
+        requirement, Verdict(Outcome.VIOLATED, text, text, (Finding(RegionRef(text), "", text),), remedy=text)
+    )
 
 
 def probe_matrix(nodes, broken=None, *, healthy=True, prefix="node"):

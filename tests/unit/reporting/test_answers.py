@@ -21,7 +21,7 @@ from meshproof.model.facts.inventory import ExcludedNode, Node
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import AllowedFlow, Canary, GateScope
 from meshproof.model.tier import Tier
-from meshproof.model.verdict import Outcome
+from meshproof.model.verdict import Outcome, Verdict
 from meshproof.reporting.allure.results import render_results
 from meshproof.reporting.answers import Measured, answer_questions
 from meshproof.reporting.html.page import render_html
@@ -38,7 +38,7 @@ UNDECIDED = (Outcome.NOT_TESTED, Outcome.NOT_COVERED, Outcome.INCONCLUSIVE)
 
 def row(identifier, verdict, reason="", *, prerequisites=(), **fields):
     opt_in = verdict is Outcome.NOT_TESTED
-    check = CheckResult("test", identifier, "call", verdict, reason, 0, opt_in=opt_in, prerequisites=prerequisites)
+    check = CheckResult("test", identifier, Verdict(verdict, "", reason, opt_in=opt_in, prerequisites=prerequisites))
     return RequirementResult(CATALOGUE.get(identifier), verdict, reason, (check,), opt_in=opt_in, **fields)
 
 
@@ -243,7 +243,8 @@ def test_the_title_has_the_declared_ports(ports, title):
 
 def test_doctor_does_not_promise_what_depends_on_the_run():
     conditional = row("NET-POD-002", Outcome.MET)
-    conditional = replace(conditional, checks=(replace(conditional.checks[0], remarks=("tested if it rains",)),))
+    verdict = Verdict(Outcome.MET, "", "", remarks=("tested if it rains",))
+    conditional = replace(conditional, checks=(replace(conditional.checks[0], verdict=verdict),))
     found = predict_answers(results(conditional), PLAN)[1]
     assert (found.answer, found.step) == (Answer.PARTLY, "tested if it rains")
 

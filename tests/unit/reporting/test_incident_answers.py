@@ -26,7 +26,7 @@ NODE = NodeRef(EAST, "n1")
 def concluded(identifier, examined=4, **subjects):
     findings = {kind: [Finding(subject, "", "") for subject in found] for kind, found in subjects.items()}
     verdict = conclude(expected="", examined=examined, **{"gaps": ()} | findings)
-    return RequirementResult(CATALOGUE.get(identifier), verdict.outcome, "", (CheckResult.of("", identifier, verdict),))
+    return RequirementResult(CATALOGUE.get(identifier), verdict.outcome, "", (CheckResult("", identifier, verdict),))
 
 
 @pytest.mark.parametrize(
@@ -178,14 +178,14 @@ def test_no_outage_is_suggested_during_an_incident(failure, has_step):
 @pytest.mark.parametrize(("identifier", "is_named"), [("NET-ADDR-013", True), ("NET-ROUTE-005", False)])
 def test_a_yes_names_the_node_that_was_not_probed(identifier, is_named):
     verdict = conclude(expected="", examined=1, gaps=(), violations=[Finding(NODE, "", "", layer=Layer.AVAILABILITY)])
-    down = RequirementResult(CATALOGUE.get(identifier), verdict.outcome, "", (CheckResult.of("", identifier, verdict),))
+    down = RequirementResult(CATALOGUE.get(identifier), verdict.outcome, "", (CheckResult("", identifier, verdict),))
     found = answer("ports", down)
     assert (found.answer, "not covering us-east-1/n1" in found.notes) == (Answer.YES, is_named)
 
 
 def test_an_absent_node_does_not_hide_that_survival_is_predicted_and_that_data_is_exempt():
     verdict = conclude(expected="", examined=1, gaps=(), violations=[Finding(NODE, "", "", layer=Layer.AVAILABILITY)])
-    check = CheckResult.of("", "NET-ADDR-013", verdict)
+    check = CheckResult("", "NET-ADDR-013", verdict)
     down = RequirementResult(CATALOGUE.get("NET-ADDR-013"), verdict.outcome, "", (check,))
     untested = [row(f"DB-SURV-00{number}", Outcome.NOT_TESTED) for number in (1, 2, 5)]
     plan = replace(PLAN, database=replace(PLAN.database, single_region=("cache",)))
@@ -205,7 +205,7 @@ def test_an_absent_node_does_not_hide_that_survival_is_predicted_and_that_data_i
 )
 def test_an_absent_node_does_not_hide_another_gap(changed, start):
     verdict = conclude(expected="", examined=1, gaps=(), violations=[Finding(NODE, "", "", layer=Layer.AVAILABILITY)])
-    check = CheckResult.of("", "NET-ADDR-013", verdict)
+    check = CheckResult("", "NET-ADDR-013", verdict)
     down = RequirementResult(CATALOGUE.get("NET-ADDR-013"), verdict.outcome, "", (check,))
     found = answer_questions(results(down, *changed), PLAN, blocking=["NET-ADDR-013"])[3]
     assert found.figure.startswith(start)

@@ -9,7 +9,7 @@ import pytest
 from meshproof.analysis.trace import Hop, Loss, LossKind
 from meshproof.judge.aggregation import aggregate_results
 from meshproof.judge.diagnosis.overlap import End, Extent, Topology, merge_extents
-from meshproof.judge.diagnosis.root_cause import LocatedFinding, Violation, find_root_causes
+from meshproof.judge.diagnosis.root_cause import Violation, find_root_causes
 from meshproof.judge.diagnosis.traced_losses import TracedLoss, traced_losses
 from meshproof.judge.results import CheckResult
 from meshproof.lab.topology import TOPOLOGIES
@@ -27,9 +27,8 @@ from meshproof.model.subjects import (
     RegionRef,
     Traffic,
     extend_location,
-    locate,
 )
-from meshproof.model.verdict import Finding, Outcome
+from meshproof.model.verdict import Finding, Outcome, Verdict
 from meshproof.storage.selection import SelectedCheck
 from tests.unit.analysis.test_trace import FLOW, attempt
 
@@ -53,13 +52,9 @@ def causes(violations, *, others=Outcome.MET, traces=(), topology=TOPOLOGY):
     """Return the sorted ids of the causes of a run with these (id, subject)."""
     checks = []
     for entry in load_catalogue().requirements:
-        found = tuple(
-            LocatedFinding(Finding(subject, "", ""), locate(subject))
-            for name, subject in violations
-            if name == entry.id
-        )
+        found = tuple(Finding(subject, "", "") for name, subject in violations if name == entry.id)
         outcome = Outcome.VIOLATED if found else others
-        checks.append(CheckResult(entry.id, entry.id, "call", outcome, "", 0, violations=found))
+        checks.append(CheckResult(entry.id, entry.id, Verdict(outcome, "", "", found)))
     selected = [SelectedCheck(check.nodeid, check.requirement, needs_environment=True) for check in checks]
     results = aggregate_results(
         load_catalogue(),

@@ -36,7 +36,7 @@ def row(requirement, verdict):
     """A requirement without a verdict counts as met, so that it cannot prevent a wrong yes."""
     if verdict is None:
         return RequirementResult(requirement, Outcome.MET, "")
-    check = CheckResult.of("test", requirement.id, decided(requirement.id, verdict))
+    check = CheckResult("test", requirement.id, decided(requirement.id, verdict))
     return RequirementResult(requirement, verdict.outcome, verdict.observed, (check,))
 
 
