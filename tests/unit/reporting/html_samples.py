@@ -1,6 +1,7 @@
 """Finished runs for the tests of compliance.html, built without running pytest."""
 
 import shutil
+from dataclasses import replace
 from datetime import UTC, datetime
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -57,9 +58,9 @@ def finished_run(folder, violated=None, *, problem=None, outage=None, **facts):
 
 
 def _violation(requirement, text):
-    return decided(
-        requirement, Verdict(Outcome.VIOLATED, text, text, (Finding(RegionRef(text), "", text),), remedy=text)
-    )
+    finding = Finding(RegionRef("a"), "", text)
+    verdict = decided(requirement, Verdict(Outcome.VIOLATED, text, text, (finding,), remedy=text))
+    return replace(verdict, findings=(replace(verdict.findings[0], subject=text),))
 
 
 def probe_matrix(nodes, broken=None, *, healthy=True, prefix="node"):
