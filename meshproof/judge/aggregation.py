@@ -82,7 +82,6 @@ def _results_by_requirement(
     fleet: Fleet | None,
     problem: str | None,
 ) -> dict[str, list[CheckResult]]:
-    """Return, by requirement id, one result for each selected check, merged from its pytest phases."""
     phases_by_check = grouped((phase.nodeid, phase) for phase in phase_results)
     results: dict[str, list[CheckResult]] = {}
     for check in selected:
@@ -96,7 +95,6 @@ def _results_by_requirement(
 
 
 def _is_needed(check: SelectedCheck, catalogue: Catalogue, fleet: Fleet | None) -> bool:
-    """Return whether a check is needed for its requirement: it applies to the environment and is not supplementary."""
     if check.requirement is None or check.supplementary:
         return False
     return not _inapplicable(catalogue.get(check.requirement), fleet, check.needs)
@@ -111,7 +109,6 @@ def _wholly_requested(catalogue: Catalogue, requested: Sequence[str], deselected
 
 
 def _not_started(check: SelectedCheck, entry: Requirement, fleet: Fleet | None, problem: str | None) -> CheckResult:
-    """Return the result of a check that did not start: inconclusive, unless the plan or the flags rule it out."""
     skip = entry.skip_verdict(fleet, check.needs) if fleet else None
     verdict = replace(skip, expected="") if skip else inconclusive(problem or "the run ended before this check")
     return CheckResult(check.nodeid, entry.id, verdict, phase="setup", started=False, ended=False)

@@ -233,7 +233,8 @@ class FailureMode:
     """A named failure that links causes to symptoms. It also has the symptoms of the modes that it `implies`.
 
     Attributes:
-        controls: the ids of the requirements that measure directly whether this failure occurs.
+        controls: the ids of the requirements that measure directly whether this failure occurs. If they are met, a
+            violation of this one is only an advisory.
     """
 
     description: str

@@ -159,7 +159,7 @@ def test_each_cause_appears_once_in_order(tmp_path):
     assert [line for line in lines if line.startswith(("Root cause", "Other causes", "Also violated"))] == [
         "Root cause    lost probes",
         f"Root cause 2  {compliance.other_causes[0].requirement}: {compliance.other_causes[0].observed}",
-        f"Other causes  {compliance.other_causes[1].requirement} at expired; see the report",
+        f"Other causes  {compliance.other_causes[1].requirement} at no zone; see the report",
     ]
     assert "  violates    NET-POD-002" in lines
 
