@@ -690,7 +690,6 @@ def test_ready_pods_accept_connections(plan: Plan, workloads: Workloads, databas
                     f"is Ready, but refuses port {port} to the {pluralize(len(nodes), 'node')} that tried",
                     layer=Layer.AVAILABILITY,
                     effects=_NEED_SQL_PORT,
-                    symptom_of="NET-POL-005",  # a policy that rejects the port
                     advice=_CHECK_LISTENER,
                 )
             )

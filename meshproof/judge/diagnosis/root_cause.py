@@ -611,11 +611,8 @@ def _supplies_values(cause: Violation, step: Violation) -> bool:
 def _link_to_down(cause: Violation, effect: Violation) -> Link:
     """Decide whether `cause` explains `effect`, a violation about a node, pod or workload that is down.
 
-    The possible causes are a node or a CNI agent that is down, an IP pool that gives a pod no address, and the
-    requirement that a finding without a state names in `symptom_of`.
+    The only possible causes are a node or a CNI agent that is down, and an IP pool that gives a pod no address.
     """
-    if effect.state is None and effect.symptom_of == cause.requirement.id and _may_affect(cause, effect):
-        return Link(True, "the effect's finding names it as a possible cause, and they share a path")
     if not cause.is_down:
         return Link(False, "no network fault explains what is down")
     if effect.state is None or cause.effects is not None or cause.regions.isdisjoint(effect.regions):
@@ -642,10 +639,8 @@ def _lacks_agent(effect: Violation, cause: Violation) -> bool:
 
 def _link_from_down(down: Violation, effect: Violation) -> Link:
     """Decide whether `down`, a violation about a region, node or workload that is down, explains `effect`."""
-    if effect.requirement is down.requirement:
-        if effect.effects != () and effect.state is None and _overlaps(down, effect):
-            return Link(True, "the same requirement finds something down in the same place")
-        return Link(False, "the effect is a fault of its own")
+    if effect.requirement is down.requirement and _overlaps(down, effect):
+        return Link(True, "the same requirement finds something down in the same place")
     lacked = {located.finding.lacks for located in effect.findings}
     if effect.symptom_of == down.requirement.id and lacked and lacked.issubset(down.regions):
         return Link(True, "the effect is a missing setting for the region that is lost")

@@ -45,13 +45,13 @@ def test_a_network_fault_on_the_pods_paths_explains_only_some_states(state):
 @pytest.mark.parametrize(
     ("other", "subject", "expected"),
     [
-        ("NET-POL-005", PathRef(B, A), ["NET-POL-005"]),
+        ("NET-POL-005", PathRef(B, A), [DATABASE, "NET-POL-005"]),
         ("NET-POL-005", PathRef(B, C), [DATABASE, "NET-POL-005"]),
         ("DB-FORM-010", PathRef(B, A), [DATABASE]),
         ("SEC-TLS-002", A, [DATABASE, "SEC-TLS-002"]),
     ],
 )
-def test_a_refused_port_follows_only_from_policy_and_explains_only_what_needs_the_port(other, subject, expected):
+def test_a_refused_port_explains_only_what_needs_the_port(other, subject, expected):
     (refusal,) = judge(CLOSED, CONTROL).findings
     in_region_a = replace(refusal, subject=PodRef("a", "db-0"))
     assert causes({DATABASE: in_region_a, other: failed(subject)}) == expected
