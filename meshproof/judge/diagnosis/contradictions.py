@@ -216,10 +216,7 @@ def _add_bgp_state(local: RegionPlan, remote_region: RegionPlan, observed: MeshF
 
 
 def _add_kvstore_state(local: RegionPlan, remote_region: RegionPlan, observed: MeshFacts, state: _ControlState) -> None:
-    """Record in `state` that all, or none, of the local agents are connected to the remote region's kvstore.
-
-    Only agents count: other connections to that kvstore do not imply that packets are forwarded.
-    """
+    """Only agents count: other connections to that kvstore do not imply that packets are forwarded."""
     links = [
         remote.connected and remote.ready
         for remote in observed.federation.remotes

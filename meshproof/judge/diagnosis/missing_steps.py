@@ -168,10 +168,7 @@ class RegionTraffic:
         return InferredStep(SetupStep.POD_FIREWALL, _pairs(blocked), (_PODS,), cause, check)
 
     def _connect(self, pairs: Collection[Pair], cidrs: str) -> str:
-        """Return advice to check the peering of region pairs, and the routes to each region's CIDRs.
-
-        `cidrs` is the name of the `RegionPlan` attribute that holds those CIDRs.
-        """
+        """`cidrs` names the attribute of `RegionPlan` that holds the CIDRs to route."""
         links = [(a, b) for a, b in combinations(self.plan.regions, 2) if {a.name, b.name} in pairs]
         regions = dict.fromkeys(region for link in links for region in link)
         peerings = format_list(f"{a.name} with {b.name}" for a, b in links)

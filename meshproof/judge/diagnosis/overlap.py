@@ -198,7 +198,6 @@ class Topology:
             yield Extent(ends, location.traffic, is_link=location.is_link, unaffected=unaffected)
 
     def _unaffected(self, ends: tuple[End, ...], prefixes: list[IPv4Network]) -> Iterator[Pods]:
-        """Yield the kinds of pods whose traffic does not pass between `ends`, or does not go to `prefixes`."""
         if len(ends) == 2 and not any(map(self._may_host_database, ends)):
             yield Pods.DATABASE
         if not prefixes or not self.own_addresses:
@@ -222,10 +221,6 @@ class Topology:
 
 
 def _combine_ends(near: list[End], far: list[End]) -> list[tuple[End, ...]]:
-    """Return each (source, target) pair from the `near` and `far` ends of a finding's paths.
-
-    If one list is empty, return a 1-tuple for each end in the other. If both are, return `[()]`.
-    """
     if near and far:
         return list(product(near, far))
     if near or far:
@@ -234,7 +229,7 @@ def _combine_ends(near: list[End], far: list[End]) -> list[tuple[End, ...]]:
 
 
 def _node_of_each_pod(inventory: Inventory) -> dict[tuple[str, str], str]:
-    """Map (region, pod name) to the node. A `Place` has no namespace, so a name that occurs twice is left out."""
+    """A `Place` has no namespace, so a pod name that occurs twice in a region is left out."""
     nodes_by_pod = grouped(((pod.region, pod.name), pod.node or "") for pod in inventory.pods)
     return {pod: nodes[0] for pod, nodes in nodes_by_pod.items() if len(nodes) == 1}
 

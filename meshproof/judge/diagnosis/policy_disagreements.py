@@ -36,10 +36,6 @@ def find_disagreements(plan: Plan, policies: Policies, enforcement: Enforcement)
 
 
 def _is_comparable(flow: ObservedFlow) -> bool:
-    """Return whether a probe's result can be compared with the decision that the policies predict.
-
-    The probe must not be a test of how fast policy changes propagate, and its target must be healthy.
-    """
     return flow.trial.mode not in PROPAGATION_MODES and flow.target.healthy
 
 
@@ -50,7 +46,7 @@ def _is_conclusive(flow: ObservedFlow, paths: WorkingPaths) -> bool:
 
 
 def _may_be_closed_port(flow: ObservedFlow) -> bool:
-    """Return whether a UDP or SCTP probe had no listener, so that its silence may be a rate-limited ICMP error."""
+    """Without a listener, the silence of a UDP or SCTP probe may be a rate-limited ICMP error."""
     is_served = flow.has_listener or flow.target.kind is PeerKind.DNS
     return flow.trial.protocol in ("UDP", "SCTP") and not is_served
 

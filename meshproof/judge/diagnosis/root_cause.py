@@ -24,7 +24,7 @@ that names a setting.
 An end-to-end measurement is ranked by the layer of its requirement. Its failure does not show which layer is broken, so
 reports name one only if there is other evidence: see `Violation.shown_layer`.
 
-Each rule gives its reason in a `Link`. tests/cases/causes.txt shows what a change to a rule does to all recordings.
+Each rule gives its reason in a `Link`. The recordings' expected.txt show what a change to a rule does.
 """
 
 from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
@@ -252,10 +252,7 @@ def divide_findings(
 
 
 def _with_isolated_node(paths: Violation, violated: Sequence[Violation], topology: Topology) -> Violation:
-    """Return the violation `paths`, with `isolated` set if its failed paths all have one isolated node at an end.
-
-    A node is isolated if its paths fail both within its cluster and to other clusters.
-    """
+    """Return `paths`, with `Violation.isolated` set if it applies."""
     for other in violated:
         for remote, local in ((paths, other), (other, paths)):
             is_local = local.requirement.per_path and all(extent.is_local_path for extent in local.extents)
@@ -275,10 +272,7 @@ def _follows_from_network(pod: Violation, violated: Sequence[Violation]) -> bool
 
 
 def _is_independent(fault: Violation, pod: Violation) -> bool:
-    """Return whether the violation `fault` stands on its own, rather than resulting from an unready pod.
-
-    `pod` is the violation that reports that pod.
-    """
+    """Return whether `fault` stands on its own, rather than resulting from the unready pod that `pod` reports."""
     if not _link(pod, fault).holds:
         return True
     if fault.is_down:
@@ -391,10 +385,7 @@ def _split_by_hop(parts: list[Violation]) -> list[list[Violation]]:
 
 
 def _add_to_faults(traced: Violation, faults: list[list[Violation]]) -> list[list[Violation]]:
-    """Return the groups in `faults` with the violation `traced` added. Each group holds the violations of one fault.
-
-    `traced` and all groups whose packet loss may be the same as its own are merged into one group.
-    """
+    """`traced` and all groups whose packet loss may be the same as its own become one group."""
     separate: list[list[Violation]] = []
     merged: list[Violation] = []
     for fault in faults:
@@ -501,7 +492,7 @@ def _directly_linked(cause: Violation, effect: Violation) -> bool:
 
 
 def _link(cause: Violation, effect: Violation) -> Link:
-    """Return whether `cause` explains `effect`, and why. The first rule that matches decides."""
+    """The first rule that matches decides."""
     if effect.concerns_file:
         return Link(False, "no fault explains that the environment file is outdated")
     if cause.concerns_file:
@@ -517,10 +508,7 @@ def _link(cause: Violation, effect: Violation) -> Link:
 
 
 def _link_of_isolated_node(cause: Violation, effect: Violation) -> Link | None:
-    """Decide whether `cause` explains `effect` by the rules for a node that is cut off; None if no rule applies.
-
-    Such a node's paths fail both within its cluster and to other clusters (`Violation.isolated`).
-    """
+    """Return None if no rule about `Violation.isolated` applies."""
     if effect.isolated and effect.isolated not in cause.nodes and len(cause.regions) > 1 and not cause.from_object:
         return Link(False, "a fault between regions does not cut a node off from its own cluster")
     if not (cause.isolated and cause.isolates_mesh_api and effect.step) or effect.isolated:
@@ -531,7 +519,6 @@ def _link_of_isolated_node(cause: Violation, effect: Violation) -> Link | None:
 
 
 def _link_on_path(cause: Violation, effect: Violation) -> Link:
-    """Decide whether `cause` explains `effect`, for violations that report no region, node or workload as down."""
     if not _may_affect(cause, effect):
         return Link(False, "they concern other paths or traffic, or the cause's finding rules the effect out")
     if cause.requirement is effect.requirement:
@@ -548,7 +535,6 @@ def _link_on_path(cause: Violation, effect: Violation) -> Link:
 
 
 def _link_to_symptom(cause: Violation, effect: Violation) -> Link:
-    """Decide whether `cause` explains `effect`, which can follow only from the requirement `effect.symptom_of`."""
     if effect.symptom_of not in _broken_by(cause.requirement):
         return Link(False, f"the effect can follow only from {effect.symptom_of}")
     if _is_elsewhere(cause, effect):
@@ -557,7 +543,6 @@ def _link_to_symptom(cause: Violation, effect: Violation) -> Link:
 
 
 def _link_in_catalogue(cause: Violation, effect: Violation) -> Link:
-    """Decide whether `cause` explains `effect` on the same path, by a link in the catalogue or by their layers."""
     if _directly_linked(effect, cause) or cause.symptom_of == effect.requirement.id:
         return Link(False, "the catalogue or a finding links them the other way")
     if _directly_linked(cause, effect):
@@ -581,10 +566,7 @@ def _link_in_catalogue(cause: Violation, effect: Violation) -> Link:
 
 
 def _may_miss_updates(effect: Violation) -> bool:
-    """Return whether a violation may be due to missed updates from the API server.
-
-    That holds for requirements on DNS and Services, whose servers watch the API, unless a finding shows a layer.
-    """
+    """The servers of DNS and Services watch the API. A finding that shows a layer has another cause."""
     return effect.layer is None and effect.requirement.layer in (Layer.DNS, Layer.SERVICE)
 
 
@@ -601,18 +583,12 @@ def _shared_node(remote: Violation, other: Violation) -> Place | None:
 
 
 def _supplies_values(cause: Violation, step: Violation) -> bool:
-    """Return whether `cause` violates an addressing requirement and the violation `step` does not.
-
-    `cause` may then explain `step`: a wrong address plan makes the objects that are compared with it look wrong.
-    """
+    """A wrong address plan makes the objects that are compared with it look wrong."""
     return cause.requirement.layer is Layer.ADDRESSING and step.requirement.layer is not Layer.ADDRESSING
 
 
 def _link_to_down(cause: Violation, effect: Violation) -> Link:
-    """Decide whether `cause` explains `effect`, a violation about a node, pod or workload that is down.
-
-    The only possible causes are a node or a CNI agent that is down, and an IP pool that gives a pod no address.
-    """
+    """Only a node or a CNI agent that is down, or an IP pool that gives a pod no address, can be the cause."""
     if not cause.is_down:
         return Link(False, "no network fault explains what is down")
     if effect.state is None or cause.effects is not None or cause.regions.isdisjoint(effect.regions):
@@ -628,7 +604,6 @@ def _link_to_down(cause: Violation, effect: Violation) -> Link:
 
 
 def _lacks_agent(effect: Violation, cause: Violation) -> bool:
-    """Return whether `cause` is a CNI agent that is down, on a node where `effect` needs it."""
     # The CNI's other components use a network themselves.
     is_agent = cause.requirement.component is Component.CNI and not cause.symptom_of
     if not is_agent or cause == effect:
@@ -638,7 +613,6 @@ def _lacks_agent(effect: Violation, cause: Violation) -> bool:
 
 
 def _link_from_down(down: Violation, effect: Violation) -> Link:
-    """Decide whether `down`, a violation about a region, node or workload that is down, explains `effect`."""
     if effect.requirement is down.requirement and _overlaps(down, effect):
         return Link(True, "the same requirement finds something down in the same place")
     lacked = {located.finding.lacks for located in effect.findings}
@@ -681,29 +655,23 @@ def _hides_new_pods(cause: Violation, effect: Violation) -> bool:
 
 
 def _is_evidence_of_harm(failure: Violation, advisory: Violation) -> bool:
-    """Return whether the violation `failure` can be the damage that the violation `advisory` only warns about.
-
-    It can if its layer is DNS or lower, or if the catalogue lists it as a direct effect of the advisory's requirement.
-    """
+    """Return whether `failure` can be the damage that `advisory` only warns about."""
     is_network_failure = failure.layer_index <= _LAYER_INDEX[Layer.DNS]
     return is_network_failure or _directly_linked(advisory, failure)
 
 
 def _is_elsewhere(cause: Violation, effect: Violation) -> bool:
-    """Return whether `cause` is between two regions, and `effect` within one."""
     if cause.setting or len(effect.regions) != 1:
         return False
     return len(cause.regions) == 2 and all(extent.is_remote_path for extent in cause.extents)
 
 
 def _is_of_node_elsewhere(cause: Violation, effect: Violation) -> bool:
-    """Return whether all findings of `cause` share a node, in a region that `effect` does not concern."""
     regions = {node.region for node in cause.nodes}
     return bool(regions and effect.regions) and regions.isdisjoint(effect.regions)
 
 
 def _prevents_verdict(cause: Violation, undecided: Violation) -> bool:
-    """Return whether a violation can explain why another requirement is inconclusive."""
     source, target = cause.requirement, undecided.requirement
     linked = not _broken_by(source).isdisjoint((target.id, *target.depends_on))
     linked |= cause.is_down and bool(undecided.regions) and undecided.regions <= cause.regions
@@ -719,7 +687,6 @@ def _may_affect(cause: Violation, effect: Violation) -> bool:
 
 
 def _overlaps(cause: Violation, effect: Violation) -> bool:
-    """Return whether a finding of `effect` may share its path and its traffic with a finding of `cause`."""
     if cause.is_down and effect.layer_index == _LAYER_INDEX[Layer.SQL] and effect.state is None:
         return True  # the members of all regions form one database
     if not _may_share_hop(cause, effect):
@@ -741,10 +708,7 @@ def _measured_pods(requirement: Requirement) -> Pods:
 
 
 def _is_on_path(cause: Violation, fault: Extent, effect: Violation, found: Extent) -> bool:
-    """Return whether the traffic of a finding of `effect` can pass through the place of a finding of `cause`.
-
-    `found` is the nodes or path of the finding of `effect`, and `fault` is that of the finding of `cause`.
-    """
+    """`fault` is the extent of a finding of `cause`, and `found` that of a finding of `effect`."""
     session = _LAYER_INDEX[Layer.SESSION]
     # Sessions between regions and paths within one do not depend on each other. A missing route can affect both.
     is_remote_fault_on_local_path = fault.is_remote_path and found.is_local_path
@@ -762,11 +726,7 @@ def _is_on_path(cause: Violation, fault: Extent, effect: Violation, found: Exten
 
 
 def _affects_traffic(cause: Violation, fault: Extent, traffic: tuple[Traffic, ...]) -> bool:
-    """Return whether the finding of `cause` at `fault` can affect the protocols and ports in `traffic`.
-
-    A fault below the NAT layer that names no traffic affects all ports. It does not explain the failure of one port
-    while other ports work.
-    """
+    """A fault below NAT that names no traffic affects all ports, so it does not explain the failure of only one."""
     affects_all_ports = not (fault.traffic or cause.is_down) and cause.layer_index < _LAYER_INDEX[Layer.NAT]
     other_ports_work = bool(traffic) and all(sent.only_port for sent in traffic)
     if affects_all_ports and other_ports_work:
@@ -775,7 +735,7 @@ def _affects_traffic(cause: Violation, fault: Extent, traffic: tuple[Traffic, ..
 
 
 def _transitive_effects(cause: Violation, causes: Mapping[Violation, set[Violation]]) -> set[Violation]:
-    """Return the violations that follow from `cause`. `causes` has the direct causes of each violation."""
+    """`causes` has the direct causes of each violation."""
     reached = {cause}
     while True:
         further = {effect for effect in causes.keys() - reached if causes[effect] & reached}
