@@ -1,12 +1,10 @@
-"""Compare the replay of a recording with its table in tests/recordings/verdicts/."""
+"""Compare the replay of a recording with the verdicts in its expected.txt."""
 
-import os
 import re
 
-import yaml
-
+from meshproof.judge.checks import all_checks
 from meshproof.model.catalogue import load_catalogue
-from tests.paths import ROOT
+from tests.cases.expected import RECORDINGS, expected_verdicts
 
 
 def recorded_rows(report):
@@ -26,18 +24,16 @@ def assert_answers_agree_with_gate(report):
             assert answer["answer"] != "yes", answer
 
 
-def assert_stored_verdicts(recording, report):
-    """Assert that each requirement in compliance.json has its stored verdict. With $UPDATE_VERDICTS, store it first."""
+def assert_stored_verdicts(name, report):
+    """Assert the verdicts in compliance.json of a replay with `-m "not disruptive"`, which `meshproof demo` is too."""
     assert_answers_agree_with_gate(report)
-    table = ROOT / f"tests/recordings/verdicts/{recording}.yaml"
+    deselected = {check.requirement: "not-covered" for check in all_checks() if "disruptive" in check.marks}
+    stored = expected_verdicts(RECORDINGS[f"recordings/{name}"]) | deselected
     observed = {row["id"]: row["verdict"] for row in report["requirements"]}
-    if os.environ.get("UPDATE_VERDICTS"):
-        table.write_text(yaml.safe_dump(observed))
-    stored = yaml.safe_load(table.read_text())
     reasons = {row["id"]: row["reason"] for row in report["requirements"]}
     changes = [
-        f"{name}: stored {stored.get(name)}, observed {observed.get(name)}: {reasons.get(name, '')}"
-        for name in sorted(stored | observed)
-        if stored.get(name) != observed.get(name)
+        f"{key}: stored {stored.get(key)}, observed {observed.get(key)}: {reasons.get(key, '')}"
+        for key in sorted(stored | observed)
+        if stored.get(key) != observed.get(key)
     ]
     assert not changes, "\n".join([*changes, "If these changes are intended, run `make verdicts`."])

@@ -13,6 +13,7 @@ BROKEN = {
     },
     "calico-probes-peer-asn": {"peer-as-number": "BGPPeer us-west-1-us-west-1-node-[12] in us-east-1"},
     "cilium-probes-no-apiserver": {"replicas": "clustermesh-apiserver in northeurope"},
+    "delete-globalnetworkpolicies-crdb-geography-isolation": {"missing-policy": "In us-east-2,"},
     "dns-service-deleted": {"missing-service": "kube-dns in us-east-1"},
     "down-calico-typha-image-missing+remote-zone-missing": {"dns-forward": "In us-east-2, forward us-west-1."},
     "down-coredns-at-zero+udp-blocked": {"replicas": "coredns in eastus"},

@@ -1,31 +1,36 @@
-"""A replay in the test's own process has the result of one through pytest and its plugins."""
+"""`meshproof replay`, with pytest and its plugins, gives the expected.txt that the other tests get in their process."""
 
-from pathlib import Path
+import json
+import os
+import subprocess
+import sys
 
 import pytest
 
-from tests.cases.replays import replay_in_process, replay_with_pytest
+from tests.cases.expected import RECORDINGS, TESTS, assert_expected
+from tests.paths import ROOT
+from tests.report_marks import assert_marks_follow_decisions
+from tests.screen import assert_fits_on_screen
 
-EXIT_CODES = {
-    "incidents/aws-calico/down-api-server-refuses": 11,
-    "incidents/aws-calico/down-kubelet-hangs": 1,
-    "incidents/azure-cilium/down-region-off": 1,
-    "setup/azure-cilium/setup-mesh-ca": 1,
-}
-
-
-def result_of(report):
-    """Return the verdicts, the causes, and the screen without its first line and the path of the report."""
-    verdicts = {row["id"]: row["verdict"] for row in report["requirements"] if row["verdict"] in ("met", "violated")}
-    screen = [line for line in report["screen"][1:] if not line.startswith("Report ")]
-    return verdicts, report["root_cause"], report["other_causes"], screen
+NAMES = (
+    "cases/day_two/azure-cilium/node-deleted",
+    "cases/incidents/aws-calico/down-api-server-refuses",
+    "cases/incidents/aws-calico/down-kubelet-hangs",
+    "cases/incidents/azure-cilium/down-region-off",
+    "cases/setup/azure-cilium/setup-mesh-ca",
+    "recordings/real-calico",
+)
 
 
-@pytest.mark.parametrize(("name", "exit_code"), EXIT_CODES.items())
-def test_both_replays_agree(name, exit_code, tmp_path, fast_python):
-    recording = Path(__file__).parent / name
+@pytest.mark.parametrize("name", NAMES)
+def test_the_command_gives_what_is_expected(name, tmp_path, fast_python):
+    (tmp_path / "tests").symlink_to(TESTS)  # the paths on the screen are then as short as in the clone
+    command = [sys.executable, "-m", "meshproof", "replay", f"tests/{name}", "--alluredir="]
+    variables = os.environ | {"PYTHONPATH": str(ROOT)}
 
-    in_process = replay_in_process(recording, tmp_path / "first", exit_code)
-    with_pytest = replay_with_pytest(recording, "", tmp_path / "second", exit_code)
+    process = subprocess.run(command, cwd=tmp_path, env=variables, stdout=subprocess.PIPE, text=True)
 
-    assert result_of(in_process) == result_of(with_pytest)
+    report = json.loads((tmp_path / "reports/latest/compliance.json").read_text(encoding="utf-8"))
+    assert process.returncode == report["run"]["exit"]
+    assert_marks_follow_decisions(tmp_path / "reports/latest")
+    assert_expected(RECORDINGS[name], report | {"screen": assert_fits_on_screen(process.stdout)})

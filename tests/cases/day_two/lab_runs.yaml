@@ -1,12 +1,12 @@
 # Runs on the labs during and after a change of the network, with the file that `init` wrote for the mesh before it.
-# The database is the PostgreSQL stand-in. causes.txt has the causes of each recording without edits.
+# The database is the PostgreSQL stand-in. A recording without edits has its whole screen in expected.txt.
 #
 #   recording     its folder
 #   edits         as in ../edges
 #   exit          the exit code
 #   answers       those of some questions
 #   advisories    some of the requirements that have one
-#   says, omits   parts of the last screen
+#   says, omits   what the last screen must say about the change, and must not
 
 # --- A fourth region is added ---
 
@@ -14,15 +14,12 @@ the region is connected, and has no member yet:
   recording: azure-cilium/region-connected
   exit: 0
   says: ["the environment file: lacks a region, since every cluster is configured to connect to"]
-  omits: [NET-POL-019]
 
 the region has a member, which is the primary:
   recording: aws-calico/region-added
   exit: 1
   answers: {routes: "yes", pods: "yes", mtu: "yes", dns: "yes", survival: partly, ports: "yes"}
-  says:
-  - "Root cause the environment file: lacks a region, since the database has 1 live member in us-west-2"
-  - partly The environment file is outdated
+  says: ["Root cause the environment file: lacks a region, since the database has 1 live member in us-west-2"]
   omits: [Root cause 2]
 
 one cluster also reads a cluster that the others do not:

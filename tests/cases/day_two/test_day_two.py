@@ -17,7 +17,7 @@ from meshproof.storage.facts import read_facts, write_facts
 from tests.cases.day_two.six_nodes import examine
 from tests.cases.edges.edits import edited
 from tests.cases.harness import read_case
-from tests.cases.whole_replay import WholeReplay
+from tests.cases.replays import judge_in_process
 
 CASES = read_case(Path(__file__).with_name("procedures.yaml"))
 HEALTHY = Path(__file__).parents[1] / "real_faults/calico-probes-healthy"
@@ -62,7 +62,9 @@ def replay(case, folder):
     write_facts(folder / "run/fleet.json", fleet)
     for name in facts:
         write_facts(folder / f"run/facts/{name}.json.gz", getattr(world, name))
-    report = WholeReplay(folder / "run", folder / "reports").compliance(with_database_state=True)
+    report = judge_in_process(folder / "run", folder / "reports").compliance
+    # The cases are about live runs, whose screen loses no row to the notice of a replay.
+    report = report.model_copy(update={"run": report.run.model_copy(update={"replay_label": ""})})
     lines = format_summary(report, "report", "", SCREEN_COLUMNS, lambda text, **_: text)
     print(*lines, sep="\n")  # noqa: T201 - shown if the test fails
     return report, " ".join(" ".join(lines).split()), objection

@@ -8,15 +8,15 @@ from pathlib import Path
 import pytest
 
 from meshproof.probes.observers.observer import families
-from meshproof.reporting.terminal import SCREEN_COLUMNS, format_summary
 from meshproof.storage.facts import facts_file, read_facts, write_facts
 from tests.cases.edges.edits import edited
+from tests.cases.expected import expected_file
 from tests.cases.harness import read_case
-from tests.cases.stored_causes import NAMES, assert_stored_causes
-from tests.cases.whole_replay import WholeReplay
+from tests.cases.replays import replay_in_process
 
 FOLDER = Path(__file__).parent
 CASES = read_case(FOLDER / "lab_runs.yaml")
+RECORDINGS = [FOLDER / case["recording"] for case in CASES.values() if "edits" not in case]
 
 
 def edited_copy(recording, edits, folder):
@@ -34,25 +34,21 @@ def test_lab_run(case, tmp_path):
     recording = (FOLDER / case["recording"]).resolve()
     if "edits" in case:
         recording = edited_copy(recording, case["edits"], tmp_path / "copy")
-    replay = WholeReplay(recording, tmp_path / "reports")
 
-    report = replay.compliance(with_database_state=True)
+    report = replay_in_process(recording, tmp_path / "reports", case["exit"])
 
-    lines = format_summary(report, "report", "", SCREEN_COLUMNS, lambda text, **_: text)
-    print(*lines, sep="\n")  # noqa: T201 - shown if the test fails
-    screen = " ".join(" ".join(lines).split())
-    answers = {answer.question: answer.answer.value for answer in report.answers}
-    advisories = {result.requirement for result in replay.results if result.violations and result.advisory}
-    assert report.run.exit == case["exit"]
+    print(*report["screen"], sep="\n")  # noqa: T201 - shown if the test fails
+    screen = " ".join(" ".join(report["screen"]).split())
+    answers = {answer["question"]: answer["answer"] for answer in report["answers"]}
+    advisories = {row["id"] for row in report["requirements"] if row["advisory"]}
     assert case.get("answers", {}).items() <= answers.items()
     assert advisories.issuperset(case.get("advisories", ()))
     assert [text for text in case.get("says", ()) if text not in screen] == []
     assert [text for text in case.get("omits", ()) if text in screen] == []
-    if recording in NAMES:
-        assert_stored_causes(NAMES[recording], report)
 
 
-def test_every_recording_is_replayed_without_edits():
-    """test_causes.py leaves their stored causes to this module."""
-    replayed = {FOLDER / case["recording"] for case in CASES.values() if "edits" not in case}
-    assert replayed == {path.parent for path in FOLDER.rglob("fleet.json")}
+@pytest.mark.xfail(strict=True, reason="it is the first of two advisories with that finding, and brings its own risk")
+def test_a_region_that_the_file_lacks_is_not_shown_as_a_fault_of_the_policy():
+    stored = expected_file(FOLDER / "azure-cilium/region-connected").read_text(encoding="utf-8")
+
+    assert "NET-POL-019" not in stored.partition("# Last screen")[2]

@@ -3,16 +3,17 @@
 import gzip
 import json
 import shutil
-from unittest.mock import Mock
+from unittest.mock import ANY, Mock
 
 import pytest
 
 from meshproof.analysis.drift.compare import compare
 from meshproof.probes.observers import inventory
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.reporting.model import Compliance
 from meshproof.reporting.status import header_fields
 from meshproof.storage.facts import facts_file
-from tests.cases.whole_replay import WholeReplay
+from tests.cases.replays import replay_in_process
 from tests.paths import ROOT
 from tests.unit.analysis.test_drift import edited, recorded
 
@@ -70,6 +71,6 @@ def test_report_names_the_digests(tmp_path):
     facts["probe_images"] = [[REGION, NODE, OLD], [REGION, "us-east-1-node-2", NEW]]
     file.write_bytes(gzip.compress(json.dumps(facts).encode()))
     (recording / "manifest.json").unlink()  # it has the checksum of that file
-    compliance = WholeReplay(recording, tmp_path / "reports").compliance()
+    compliance = Compliance.model_validate(replay_in_process(recording, tmp_path / "reports", exit_code=ANY))
     assert compliance.environment.probe_image_digests == (OLD, NEW)
     assert header_fields(compliance)["Probe image"] == f"{compliance.environment.probe_image} ({OLD}, {NEW})"

@@ -13,6 +13,18 @@ from tests.trials.faults.setup import missing_steps
 
 RECORDINGS = sorted(path.parent for path in Path(__file__).parent.glob("*/*/fleet.json"))
 
+UNCONNECTED = {
+    Path(__file__).with_name("from-nothing-1"): (
+        ["AS numbers", "remote BGPPeers", "IPPools for remote CIDRs", "firewall for the tunnel", "DNS forwarding"],
+        "Create the BGPConfiguration default of us-east-2 with `asNumber: 64513`",
+    ),
+    Path(__file__).with_name("from-nothing-2"): (
+        ["DNS forwarding"],
+        "Check that the firewalls allow UDP and TCP 30053 from 10.0.1.0/24 and 10.2.1.0/24 to 10.1.1.0/24.",
+    ),
+}
+"""By recording, the missing steps and the start of the first remedy."""
+
 OTHER_CNI = {
     "aws-calico": re.compile("(?i)cilium|clustermesh|kvstore"),
     "azure-cilium": re.compile("(?i)calico|bgp|ippool|typha|felix"),
@@ -38,33 +50,12 @@ def test_the_first_cause_is_the_missing_step(recording, tmp_path):
     )
 
 
-@pytest.mark.parametrize(
-    ("recording", "steps", "remedy"),
-    [
-        (
-            "from-nothing-1",
-            ["AS numbers", "remote BGPPeers", "IPPools for remote CIDRs", "firewall for the tunnel", "DNS forwarding"],
-            "Create the BGPConfiguration default of us-east-2 with `asNumber: 64513`",
-        ),
-        (
-            "from-nothing-2",
-            ["DNS forwarding"],
-            "Check that the firewalls allow UDP and TCP 30053 from 10.0.1.0/24 and 10.2.1.0/24 to 10.1.1.0/24.",
-        ),
-    ],
-)
-def test_unconnected_clusters_get_their_steps_in_order(recording, steps, remedy, tmp_path):
+@pytest.mark.parametrize("recording", UNCONNECTED, ids=lambda path: path.name)
+def test_unconnected_clusters_get_their_steps_in_order(recording, tmp_path):
     """All of Calico's mesh and DNS steps were undone. The second run follows the commands of the first."""
-    report = replay_in_process(Path(__file__).with_name(recording), tmp_path)
+    steps, remedy = UNCONNECTED[recording]
+
+    report = replay_in_process(recording, tmp_path)
 
     assert [cause["step"] for cause in (report["root_cause"], *report["other_causes"])] == steps
     assert report["root_cause"]["remedy"].startswith(remedy)
-
-
-def test_the_screen_names_the_steps_of_the_later_causes(tmp_path):
-    screen = replay_in_process(Path(__file__).with_name("from-nothing-1"), tmp_path)["screen"]
-
-    assert any(line.endswith("No pod of us-east-1, us-east-2 or us-west-1 reaches another cluster") for line in screen)
-    assert (
-        "Other causes  IPPools for remote CIDRs, firewall for the tunnel and DNS forwarding; see the report" in screen
-    )
