@@ -19,6 +19,7 @@ BROKEN = {
     "down-coredns-at-zero+udp-blocked": {"replicas": "coredns in eastus"},
     "from-nothing-1": dict.fromkeys(("as-number", "bgp-peer", "remote-pool", "tunnel-sources", "dns-forward"), ""),
     "headless-service-deleted": {"missing-service": "cockroachdb in us-east-1"},
+    "mesh-api-server-deleted": {"mesh-api-server": "In northeurope,"},
     "no-api-server": {"mesh-api-server": "In westus,"},
     "own-ca": {"mesh-ca": "In northeurope,"},
     "setup-as-number": {"as-number": "BGPConfiguration default of us-west-1"},
