@@ -139,10 +139,10 @@ schema: ## Regenerate the JSON schemas of the environment file and compliance.js
 	@$(PYTHON_BIN) -m meshproof.provision.environment.schema
 	@$(PYTHON_BIN) -m meshproof.reporting.model
 
-verdicts: ## Store the present verdicts in tests/recordings/verdicts, tests/snapshots and tests/cases/causes.txt
+verdicts: ## Store the present results in each recording's expected.txt, tests/recordings/verdicts and tests/snapshots
 	@.ci/setup.sh --dev
-	@UPDATE_VERDICTS=1 $(PYTEST) -q tests/fixtures/test_recordings.py tests/unit/cli/test_demo.py tests/unit/analysis/test_gap_table.py \
-		tests/unit/analysis/test_suites_cover_catalogue.py tests/unit/probes/database/cockroachdb/test_state.py tests/cases/test_causes.py \
+	@UPDATE_VERDICTS=1 $(PYTEST) -q tests/cases/test_expected.py tests/unit/analysis/test_gap_table.py \
+		tests/unit/analysis/test_suites_cover_catalogue.py tests/unit/probes/database/cockroachdb/test_state.py \
 		$$(find tests/snapshots -name '*.txt' | sed 's|snapshots/||; s|txt$$|py|' | sort)
 
 lock: ## Generate requirements*.txt from pyproject.toml; pins stay unless ARGS="--upgrade-package NAME"

@@ -7,29 +7,33 @@ They write the reports to `reports`/latest.
 import json
 import subprocess
 import sys
+from contextlib import chdir
 from dataclasses import replace
+from datetime import UTC, datetime
 
 from meshproof.gathering.replay import Recording
 from meshproof.judge.replay import judge_recording
 from meshproof.judge.run import Request
 from meshproof.reporting.compliance import Report, build_compliance
 from meshproof.reporting.loader import FinishedRun
-from meshproof.reporting.model import Compliance
 from meshproof.reporting.terminal import SCREEN_COLUMNS, format_summary
 from meshproof.reporting.writer import write_reports
 from meshproof.storage.run_folder import begin_run
 from tests.cases.broken_objects import assert_fixes_are_for_what_was_broken
-from tests.cases.stored_causes import NAMES, assert_stored_causes
+from tests.cases.expected import NAMES, assert_expected
 from tests.paths import ROOT
 from tests.report_marks import assert_marks_follow_decisions
 from tests.screen import assert_fits_on_screen
 from tests.stored_verdicts import assert_answers_agree_with_gate
 
+STARTED = datetime(2027, 1, 9, tzinfo=UTC)
+"""When a replay in this process starts. It is fixed because the waivers of some recordings expire in 2027."""
+
 
 def judge_in_process(recording, reports, requirements=""):
     """Return the `FinishedRun` of a replay of the requirements, which are separated by spaces; all of them for ""."""
     source, names = Recording(recording), tuple(requirements.split())
-    run = begin_run(reports, source.environment)
+    run = replace(begin_run(reports, source.environment), started=STARTED)
     command = f"meshproof replay {_as_argument(recording)}"
     filters = tuple(f"--requirement {name}" for name in names)
     request = Request(requirements=names, filters=filters, repeat=lambda name: f"{command} --requirement {name}")
@@ -40,7 +44,8 @@ def judge_in_process(recording, reports, requirements=""):
 
 def replay_in_process(recording, reports, exit_code=1, requirements=""):
     """Replay without starting pytest, which would take as long as the checks and the reports."""
-    finished = judge_in_process(recording, reports, requirements)
+    with chdir(ROOT):
+        finished = judge_in_process(_as_argument(recording), reports, requirements)
     write_reports(finished, allure=None)
     lines = format_summary(finished.compliance, "compliance.html", "", SCREEN_COLUMNS, lambda text, **_: text)
     output = "\n".join(["[00:00] the last line of progress", *lines])
@@ -69,7 +74,7 @@ def _checked_report(recording, reports, output, *, is_whole):
     report = json.loads((reports / "latest/compliance.json").read_text())
     assert_answers_agree_with_gate(report)
     assert_fixes_are_for_what_was_broken(recording, report)
-    stored_name = NAMES.get(recording.resolve())
-    if stored_name and is_whole:
-        assert_stored_causes(stored_name, Compliance.model_validate(report))
-    return report | {"screen": screen}
+    report["screen"] = screen
+    if is_whole and recording.resolve() in NAMES:
+        assert_expected(recording, report)
+    return report
