@@ -53,14 +53,13 @@ def replay_in_process(recording, reports, exit_code=1, requirements=""):
     return _checked_report(recording, reports, output, is_whole=not requirements)
 
 
-def replay_with_pytest(recording, requirements, reports, exit_code=1):
-    """Replay the requirements, which are separated by spaces; all of them for "". Use the fixture `fast_python`."""
+def replay_with_pytest(recording, reports, exit_code=1):
+    """Replay a whole recording, for a test of what only the plugin does. Use the fixture `fast_python`."""
     command = [sys.executable, "-m", "pytest", "suites", "-q", "--tb=no", "-p", "no:cacheprovider", "--alluredir="]
     command += [f"--replay={_as_argument(recording)}", f"--reports={reports}"]
-    command += [f"--requirement={requirement}" for requirement in requirements.split()]
     process = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True)
     assert process.returncode == exit_code, process.stdout
-    return _checked_report(recording, reports, process.stdout, is_whole=not requirements)
+    return _checked_report(recording, reports, process.stdout, is_whole=True)
 
 
 def _as_argument(recording):

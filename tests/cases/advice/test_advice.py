@@ -22,7 +22,7 @@ REPORTS = ("compliance.json", "compliance.md", "compliance.html", "summary.md", 
 
 
 @pytest.fixture
-def run(tmp_path, fast_python):
+def run(tmp_path):
     """Return a function that replays some requirements of a recording, with a function for each family to change."""
 
     def run(recording, requirements="", exit_code=1, **edits):
@@ -32,9 +32,7 @@ def run(tmp_path, fast_python):
         for family, edit in edits.items():
             path = folder / f"facts/{family}.json.gz"
             write_facts(path, edit(read_facts(path, families()[family].kind)))
-        if requirements:
-            return replay_with_pytest(folder, requirements, tmp_path / "reports", exit_code)
-        return replay_in_process(folder, tmp_path / "reports", exit_code)
+        return replay_in_process(folder, tmp_path / "reports", exit_code, requirements)
 
     return run
 
@@ -199,7 +197,7 @@ def test_a_node_that_does_not_forward_is_named(run):
 
 
 def test_the_log_says_once_why_a_violation_explains_another(fast_python, tmp_path):
-    replay_with_pytest(HERE / "headless-service-deleted", "", tmp_path / "reports")
+    replay_with_pytest(HERE / "headless-service-deleted", tmp_path / "reports")
 
     link = "diagnosis: NET-DNS-009 (cluster us-east-1) explains DB-FORM-004 (us-east-1/cockroachdb-0), because the"
     assert (tmp_path / "reports/latest/run.log").read_text().count(link) == 1
@@ -300,14 +298,14 @@ def test_no_node_port_is_advised_beside_a_load_balancer(run, recording, region):
     assert (cause["fix"], cause["apply"]) == (None, "")
 
 
-def test_working_reflectors_get_no_label_that_only_the_file_has(tmp_path, fast_python):
+def test_working_reflectors_get_no_label_that_only_the_file_has(tmp_path):
     folder = shutil.copytree(HEALTHY, tmp_path / "edited", ignore=shutil.ignore_patterns("manifest.json"))
     fleet = read_facts(folder / "fleet.json", Fleet)
     first, *others = fleet.plan.regions
     plan = replace(fleet.plan, regions=(replace(first, route_reflectors=RouteReflectors("rr=yes")), *others))
     write_facts(folder / "fleet.json", replace(fleet, plan=plan))
 
-    causes = failing_causes(replay_with_pytest(folder, "NET-ROUTE", tmp_path / "reports", 1))
+    causes = failing_causes(replay_in_process(folder, tmp_path / "reports", 1, "NET-ROUTE"))
 
     assert [cause["fix"] for cause in causes] == [None]
     assert "`regions[].route_reflectors`" in causes[0]["remedy"]

@@ -1,9 +1,6 @@
 """A file that misdescribes the clients of the add-on's policy: the key to change is named before a run."""
 
-import json
 import shutil
-import subprocess
-import sys
 from dataclasses import replace
 
 import pytest
@@ -19,8 +16,8 @@ from meshproof.model.plan import CLIENT, DATABASE
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.storage.facts import write_facts
 from meshproof.suites.policy.test_denied import check_undeclared_ports
+from tests.cases.replays import judge_in_process
 from tests.cases.tool_output.test_tool_output import Recording, recorded
-from tests.paths import ROOT
 from tests.topologies import vary
 
 MESH = Recording("real-calico-3.33")
@@ -69,14 +66,11 @@ def test_a_replay_names_the_key_instead_of_blaming_the_database(tmp_path):
     assert replay.Recording(tmp_path).probe_denial(None, fleet).startswith(SET_NAMESPACE)
 
 
-def test_a_replay_does_not_name_the_key_for_a_missing_section(tmp_path, fast_python):
+def test_a_replay_does_not_name_the_key_for_a_missing_section(tmp_path):
     recording = shutil.copytree(MESH.folder, tmp_path / "recording", ignore=shutil.ignore_patterns("manifest.json"))
     write_facts(recording / "fleet.json", with_client(namespaces=()))
-    command = [sys.executable, "-m", "pytest", "suites/underlay/test_nodes.py", "-p", "no:cacheprovider"]
-    command += ["--alluredir=", f"--replay={recording}", f"--reports={tmp_path}", "--requirement=NET-UNDR-017"]
-    subprocess.run(command, cwd=ROOT, capture_output=True)
-    rows = json.loads((tmp_path / "latest/compliance.json").read_text())["requirements"]
-    assert [row["reason"] for row in rows if row["id"] == "NET-UNDR-017"] == ["needs the ssh section"]
+    rows = judge_in_process(recording, tmp_path, "NET-UNDR-017").compliance.requirements
+    assert [row.reason for row in rows if row.id == "NET-UNDR-017"] == ["needs the ssh section"]
 
 
 def test_without_workload_access_doctor_and_the_checks_agree():

@@ -1,9 +1,6 @@
 """Faults that were planted in Calico 3.33. The tests add the settings that those runs did not read."""
 
-import json
 import shutil
-import subprocess
-import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -17,7 +14,7 @@ from meshproof.probes.observers.calico.configuration import read_filter
 from meshproof.probes.observers.policy import objects
 from meshproof.storage.facts import write_facts
 from meshproof.suites.policy import test_coverage, test_propagation, test_rules
-from tests.cases.harness import ROOT
+from tests.cases.replays import replay_in_process
 from tests.cases.tool_output.test_tool_output import Recording, recorded
 from tests.unit.analysis.judges import JUDGES
 from tests.unit.judge.diagnosis.causes import causes_of
@@ -111,7 +108,7 @@ def test_degraded_operator_is_an_effect_of_missing_routes():
     assert "MESH-CP-001" in route.explains
 
 
-def test_every_report_names_both_pools(tmp_path, fast_python):
+def test_every_report_names_both_pools(tmp_path):
     mesh, recording = Faulty("export-and-nat"), tmp_path / "recording"
     shutil.copytree(mesh.folder, recording)
     shutil.copy(FAULTS / "fleet.json", recording)
@@ -120,14 +117,12 @@ def test_every_report_names_both_pools(tmp_path, fast_python):
         for pool in mesh.addressing.pools
     ]
     write_facts(recording / "facts/addressing.json.gz", replace(mesh.addressing, pools=tuple(pools)))
-    command = [sys.executable, "-m", "pytest", "suites", "-q", "--tb=no", "-p", "no:cacheprovider", "--alluredir="]
-    command += [f"--replay={recording}", f"--reports={tmp_path}", *(f"--requirement={name}" for name in CHECKED)]
-    terminal = subprocess.run(command, cwd=ROOT, capture_output=True, text=True).stdout
+    report = replay_in_process(recording, tmp_path, requirements=" ".join(CHECKED))
+    terminal = "\n".join(report["screen"])
     pages = [(tmp_path / "latest" / name).read_text() for name in ("summary.md", "compliance.md", "compliance.html")]
     for text in (terminal, *pages):
         for expected in ("Root cause 2", "us-east-2: spec.disableBGPExport is true", "us-west-1: spec.natOutgoing is"):
             assert expected in text
-    report = json.loads((tmp_path / "latest/compliance.json").read_text())
     for cause, region in zip([report["root_cause"], *report["other_causes"]], ("us-east-2", "us-west-1"), strict=True):
         assert cause["confirm"].startswith(f"kubectl --context {region} get ippool.crd.projectcalico.org default-ipv4-")
         assert cause["text"].startswith(f"IPPool default-ipv4-ippool in {region}: ")
