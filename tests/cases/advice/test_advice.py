@@ -2,6 +2,8 @@
 
 import re
 import shutil
+import subprocess
+import sys
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
@@ -14,7 +16,8 @@ from meshproof.model.fleet import Fleet
 from meshproof.model.plan import RouteReflectors
 from meshproof.probes.observers.observer import families
 from meshproof.storage.facts import read_facts, write_facts
-from tests.cases.replays import replay_in_process, replay_with_pytest
+from tests.cases.replays import replay_in_process
+from tests.paths import ROOT
 
 HERE = Path(__file__).parent
 HEALTHY = HERE.parent / "real_faults/calico-probes-healthy"
@@ -197,7 +200,8 @@ def test_a_node_that_does_not_forward_is_named(run):
 
 
 def test_the_log_says_once_why_a_violation_explains_another(fast_python, tmp_path):
-    replay_with_pytest(HERE / "headless-service-deleted", tmp_path / "reports")
+    command = [sys.executable, "-m", "meshproof", "replay", HERE / "headless-service-deleted", "--alluredir="]
+    assert subprocess.run([*command, f"--reports={tmp_path}/reports"], cwd=ROOT).returncode == 1
 
     link = "diagnosis: NET-DNS-009 (cluster us-east-1) explains DB-FORM-004 (us-east-1/cockroachdb-0), because the"
     assert (tmp_path / "reports/latest/run.log").read_text().count(link) == 1

@@ -16,7 +16,6 @@ from tests.cases.replays import replay_in_process
 
 FOLDER = Path(__file__).parent
 CASES = read_case(FOLDER / "lab_runs.yaml")
-RECORDINGS = [FOLDER / case["recording"] for case in CASES.values() if "edits" not in case]
 
 
 def edited_copy(recording, edits, folder):
