@@ -89,7 +89,8 @@ class CheckResult:
     def decisions(self) -> tuple[Decision, ...]:
         """The distinct decisions on the findings."""
         replaced = filter(None, (finding.decision for finding in self.replaced))
-        return tuple(dict.fromkeys((*self.verdict.decisions, *replaced)))
+        decisions = self.verdict.decisions
+        return tuple(dict.fromkeys((*decisions[:1], *replaced, *decisions[1:])))
 
     @property
     def gap_reason(self) -> GapReason | None:

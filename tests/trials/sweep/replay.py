@@ -3,8 +3,9 @@
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from functools import wraps
 from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
@@ -15,7 +16,7 @@ from meshproof.model.cache import cached_on_facts
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.fleet import Fleet
-from meshproof.model.verdict import Outcome
+from meshproof.model.verdict import Outcome, Verdict
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.storage.run_folder import Run
 from tests.trials.sweep.failures import REPEAT
@@ -58,11 +59,24 @@ def evaluate(checks: Iterable[Check], fleet: Fleet, facts: Mapping[str, Any]) ->
         return value
 
     evaluator = CheckEvaluator(Run("sweep", Path(), datetime.now(UTC)), load_catalogue(), fleet, read)
-    verdicts = {check: evaluator.call(check) for check in checks}
+    verdicts = {check: evaluator.call(_violated_by_assertions(check)) for check in checks}
     return {
         check: ReplayedVerdict(verdict.outcome, verdict.observed, verdict.examined, check.inputs)
         for check, verdict in verdicts.items()
     }
+
+
+def _violated_by_assertions(check: Check) -> Check:
+    """The judge takes any error for a missing verdict, which would hide an `assert` that damaged facts fail."""
+
+    @wraps(check.function)
+    def call(*args: object) -> Verdict:
+        try:
+            return check.function(*args)
+        except AssertionError as error:
+            return Verdict(Outcome.VIOLATED, "", repr(error))
+
+    return replace(check, function=call)
 
 
 def is_flip(before: ReplayedVerdict, after: ReplayedVerdict, failure: str) -> bool:
