@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from functools import cached_property
+from functools import cache, cached_property
 from pathlib import Path
 from typing import Any, Self
 
@@ -375,6 +375,7 @@ def _user() -> str:
         return str(os.getuid())
 
 
+@cache
 def _commit(root: Path) -> str | None:
     """Return the Git commit of the suites, suffixed with "-dirty" if there are local changes."""
     if not (root / ".git").exists():  # an installed wheel may be inside an unrelated repository

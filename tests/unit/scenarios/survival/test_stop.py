@@ -7,6 +7,12 @@ from unittest.mock import Mock
 
 import pytest
 
+from datetime import date
+from meshproof.judge.gate import Gate
+from meshproof.judge.results import RequirementResult, RunResults
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.plan import GateScope
+from meshproof.model.verdict import Outcome
 from meshproof.model.facts import Impact, Milestone
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.provision.outages import OutageError
@@ -110,6 +116,7 @@ def test_downtime_counts_from_the_first_action(tmp_path, run, guarded, experimen
 
 
 def test_headline_says_why_the_run_was_stopped(run):
-    gate = Mock(coverage="1 of 2 met", result=lambda _code: "FAILED")
+    met = RequirementResult(load_catalogue().get("DB-SURV-001"), Outcome.MET, "")
+    gate = Gate(RunResults((met,)), "must", GateScope(), (), date.min)
     report = Report(run, "prod", None, gate, exit_code=1, stopped="a write was lost")
-    assert report.headline == "FAILED: stopped because a write was lost; 1 of 2 met"
+    assert report.headline == "FAILED: stopped because a write was lost; 1 of 1 requirement met"
