@@ -2,7 +2,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup demo verify verify-all verify-real test test-lab test-clouds test-kernel test-machines coverage check docs pictures dist image prove draw proof-table sweep bench lab-up lab-down schema verdicts lock clean
+.PHONY: help setup demo verify verify-all verify-real test test-slow test-lab test-clouds test-kernel test-machines coverage check docs pictures dist image prove draw proof-table sweep bench lab-up lab-down schema verdicts lock clean
 
 PYTHON_BIN := .venv/bin/python
 PYTEST := $(PYTHON_BIN) -m pytest
@@ -11,6 +11,7 @@ LOCK = .venv/bin/uv pip compile pyproject.toml --quiet --universal --annotation-
 	--custom-compile-command 'make lock' $(ARGS)
 TESTS := tests/
 WORKERS ?= auto
+WITHOUT_LAB = $(TESTS) --ignore tests/lab -n $(WORKERS) --dist worksteal
 # Always cache bytecode: otherwise every run recompiles all its imports.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -56,11 +57,15 @@ verify-real: ## Verify a lab of PROFILE with the vendors' CNI and CockroachDB; n
 	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof lab down pull
 	@MESHPROOF_IMAGES=$(IMAGES) $(MAKE) --no-print-directory verify ENV='lab:$(PROFILE)'
 
-test: ## Run the tests that need neither Kubernetes nor root
+test: ## Run the quick tests, and judge every recording; before each commit
 	@.ci/setup.sh --test
-	@$(PYTEST) $(TESTS) --ignore tests/lab -m 'not needs_root' -n $(WORKERS) --dist worksteal $(ARGS)
+	@$(PYTEST) $(WITHOUT_LAB) -m 'not slow and not needs_root' $(ARGS)
 
-test-lab: ## Run the other tests, as root: labs, a sample of the faults, and the README's commands
+test-slow: ## Run the other tests that need neither Kubernetes nor root
+	@.ci/setup.sh --test
+	@$(PYTEST) $(WITHOUT_LAB) -m 'slow and not needs_root' $(ARGS)
+
+test-lab: ## Run the remaining tests, as root: labs, a sample of the faults, and the README's commands
 	@.ci/setup.sh --all
 	@$(AS_ROOT) $(PYTEST) $(TESTS) -m needs_root --durations 12 $(ARGS)
 
@@ -77,9 +82,9 @@ test-machines: ## Provision stock Debian machines with real systemd, cloud-init 
 	@.ci/setup.sh --all
 	@$(AS_ROOT) $(PYTHON_BIN) -m tests.machines $(ARGS)
 
-coverage: ## Run `make test` and measure its line coverage (reports/coverage/index.html)
+coverage: ## Run `make test test-slow` and measure their line coverage (reports/coverage/index.html)
 	@rm -rf reports/coverage
-	@$(MAKE) --no-print-directory test PYTEST='$(PYTHON_BIN) -m coverage run -m pytest'
+	@$(MAKE) --no-print-directory test test-slow PYTEST='$(PYTHON_BIN) -m coverage run -m pytest'
 	@$(PYTHON_BIN) -m coverage combine --quiet
 	@$(PYTHON_BIN) -m coverage html --directory reports/coverage
 	@$(PYTHON_BIN) -m coverage report --skip-covered

@@ -51,6 +51,7 @@ def pytest_xdist_auto_num_workers():
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "needs_root: `make test-lab` runs it, and `make test` does not")
+    config.addinivalue_line("markers", "slow: `make test-slow` runs it, and `make test` does not")
     config.addinivalue_line("markers", "scheduled(covered_by): `.ci/run` leaves it to these paths, relative to tests/")
 
 
@@ -58,6 +59,8 @@ def pytest_itemcollected(item):
     for mark in item.iter_markers("scheduled"):
         if missing := [path for path in mark.kwargs["covered_by"] if not (ROOT / "tests" / path).exists()]:
             raise pytest.UsageError(f"{item.nodeid} relies on tests that do not exist: {', '.join(missing)}")
+    if "fork_client" in item.fixturenames or item.nodeid.startswith("tests/namespaces/"):
+        item.add_marker("slow")  # a nested run, or the kernel's timers
     if item.nodeid.startswith("tests/lab/"):
         item.add_marker("needs_root")  # the fixture `home` explains why a lab cannot start
         item.add_marker(pytest.mark.timeout(900))  # up to two whole runs and an outage

@@ -29,6 +29,7 @@ SOURCES = (
     "suites",
     "meshproof/analysis",
     "provision/outages",
+    "meshproof/judge",
     "meshproof/model/decision.py",
     "meshproof/scenarios/refusals.py",
     "meshproof/reporting",

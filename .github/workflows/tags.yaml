@@ -21,7 +21,7 @@ jobs:
           python-version-file: .python-version
       - name: Allow user namespaces for tests/namespaces
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
-      - run: make check test dist image
+      - run: make check test test-slow dist image
       - name: Compare the tag with the version
         run: test -f "dist/meshproof-${GITHUB_REF_NAME#v}.tar.gz"
       - uses: actions/upload-artifact@v5

@@ -16,6 +16,8 @@ from meshproof.probes.observers.observer import families
 from meshproof.storage.facts import read_facts, write_facts
 from tests.cases.replays import replay_in_process
 
+pytestmark = pytest.mark.slow
+
 HEALTHY = Path(__file__).parent / "real_faults/calico-probes-healthy"
 REGIONS = FIRST, SECOND, THIRD = "us-east-1", "us-east-2", "us-west-1"
 JOIN = "--join=" + ",".join(f"cockroachdb-0.cockroachdb.{region}:26257" for region in REGIONS)

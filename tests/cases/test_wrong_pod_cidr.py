@@ -4,11 +4,15 @@ import shutil
 from dataclasses import replace
 from ipaddress import IPv4Network
 
+import pytest
+
 from meshproof.model.fleet import Fleet
 from meshproof.storage.facts import read_facts
 from meshproof.storage.serialization import to_json
 from tests.cases.expected import RECORDINGS
 from tests.cases.replays import replay_in_process
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_wrong_pod_cidr_in_the_file_is_not_blamed_on_the_pools_too(tmp_path):

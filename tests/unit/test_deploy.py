@@ -6,6 +6,7 @@ tests/lab/two_regions/test_ci_templates.py and tests/clouds/test_cronjob.py run 
 import subprocess
 import tomllib
 
+import pytest
 import yaml
 
 from meshproof.cli.main import main
@@ -14,6 +15,7 @@ from tests.conda import path_with
 from tests.paths import ROOT
 
 
+@pytest.mark.slow
 def test_workflow_passes_actionlint():
     path = path_with("actionlint", "1.7.12")
     subprocess.run(["actionlint", ROOT / "examples/deploy/github-actions.yaml"], env={"PATH": path}, check=True)

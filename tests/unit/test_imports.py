@@ -1,4 +1,4 @@
-"""Code that `make test` does not run can at least start: the tests of other targets, tools, helpers and examples.
+"""Code that only the labs or people run can at least start: the tests of other targets, tools, helpers and examples.
 
 Only the files that this process has not imported are examined, so the rest is not collected twice.
 """
@@ -15,6 +15,7 @@ import pytest
 from tests.paths import ROOT
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.skipif(sys.platform != "linux", reason="the lab's modules need Linux"),
     pytest.mark.timeout(600),  # run alone, this file collects all tests
 ]

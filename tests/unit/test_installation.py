@@ -20,6 +20,8 @@ from hatchling.builders.wheel import WheelBuilder
 from tests.paths import ROOT
 from tests.stored_verdicts import assert_stored_verdicts
 
+pytestmark = pytest.mark.slow
+
 FOLDERS = ("meshproof", "fixtures", "lab", "probes", "provision", "suites")
 
 

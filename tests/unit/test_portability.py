@@ -9,11 +9,14 @@ from ipaddress import IPv4Address
 from pathlib import Path
 
 import psutil
+import pytest
 
 from meshproof.model.facts import Instance, PortRole, ProbeOutcome
 from meshproof.model.fleet import VantageKind, VantagePoint
 from meshproof.probes.observers.underlay.nodes import _probe_from_vantage
 from meshproof.provision.process import Process
+
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("meshproof", "fixtures", "probes", "provision", "suites")

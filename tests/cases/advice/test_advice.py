@@ -19,6 +19,8 @@ from meshproof.storage.facts import read_facts, write_facts
 from tests.cases.replays import replay_in_process
 from tests.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 HEALTHY = HERE.parent / "real_faults/calico-probes-healthy"
 REPORTS = ("compliance.json", "compliance.md", "compliance.html", "summary.md", "junit.xml")

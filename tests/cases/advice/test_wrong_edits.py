@@ -17,6 +17,8 @@ from tests.topologies import aws_calico
 from tests.unit.analysis.formation import database_world
 from tests.unit.analysis.tls.tls_world import conforming_tls
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 HEALTHY = HERE.parent / "real_faults/calico-probes-healthy"
 FAMILIES = ("addressing", "configuration", "inventory", "routing")

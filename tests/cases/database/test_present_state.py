@@ -16,6 +16,8 @@ from meshproof.reporting.database_state import TOLERATED
 from meshproof.storage.facts import facts_file, read_facts, write_facts
 from tests.cases.replays import replay_in_process
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 HEALTHY = HERE.parent / "real_faults/calico-probes-healthy"
 NO_RETURN = "a member that stops may not return"

@@ -19,6 +19,8 @@ from tests.cases.edges.edits import edited
 from tests.cases.harness import read_case
 from tests.cases.replays import judge_in_process
 
+pytestmark = pytest.mark.slow
+
 CASES = read_case(Path(__file__).with_name("procedures.yaml"))
 HEALTHY = Path(__file__).parents[1] / "real_faults/calico-probes-healthy"
 

@@ -14,6 +14,8 @@ from tests.cases.expected import expected_file
 from tests.cases.harness import read_case
 from tests.cases.replays import replay_in_process
 
+pytestmark = pytest.mark.slow
+
 FOLDER = Path(__file__).parent
 CASES = read_case(FOLDER / "lab_runs.yaml")
 

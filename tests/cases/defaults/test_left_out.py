@@ -19,6 +19,8 @@ from meshproof.suites.policy import test_coverage as coverage
 from tests.cases.replays import replay_in_process
 from tests.cases.test_database_steps import HEALTHY, REGIONS, answer, without_database, without_policy
 
+pytestmark = pytest.mark.slow
+
 NO_POLICY = Path(__file__).with_name("no-policy-fresh-init")
 """Real Calico without a policy, and a file whose `policy` section `init` of version 0.3.0 had commented out."""
 KINDS = {"fleet": Fleet, "policies": Policies, "inventory": Inventory}

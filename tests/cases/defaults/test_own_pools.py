@@ -30,6 +30,7 @@ def own_pool(cni):
     return replace(facts, pools=tuple(pool for pool in facts.pools if pool != own)), own
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cni", "change", "cause"),
     [

@@ -21,6 +21,8 @@ from tests.cases.isolation import test_denied_connections as isolation
 from tests.cases.replays import replay_in_process
 from tests.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 TYPO = Path(__file__).with_name("subject-selector-typo")
 HEALTHY = {cni: ROOT / f"tests/cases/real_faults/{cni}-probes-healthy" for cni in ("calico", "cilium")}
 NAME = "database-isolation"

@@ -64,6 +64,7 @@ def test_baseline_without_digests_is_no_drift():
     assert compare(recorded(), with_digest(NEW)).changes == ()
 
 
+@pytest.mark.slow
 def test_report_names_the_digests(tmp_path):
     recording = shutil.copytree(ROOT / "tests/recordings/aws-calico", tmp_path / "recording")
     file = facts_file(recording / "facts", "inventory")

@@ -10,6 +10,8 @@ from meshproof.reporting.model import Compliance
 from tests.cases.replays import replay_in_process
 from tests.trials.properties import FILE, broken_properties, read_trial
 
+pytestmark = pytest.mark.slow
+
 RECORDINGS = sorted(path.parent for path in Path(__file__).parent.glob(f"*/*/{FILE}"))
 
 WITHOUT_SQL = {"drop-tcp-26257-cockroachdb-node-2": "us-east-2", "refuse-tcp-26257-cockroachdb-node-2": "us-west-1"}

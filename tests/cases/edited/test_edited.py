@@ -2,7 +2,11 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.cases.replays import replay_in_process
+
+pytestmark = pytest.mark.slow
 
 HERE = Path(__file__).parent
 

@@ -14,6 +14,8 @@ from meshproof.model.advice import FixKind
 from tests.cases.replays import replay_in_process
 from tests.paths import ROOT
 
+pytestmark = pytest.mark.slow
+
 TRIALS = {path.parent: json.loads(path.read_text()) for path in sorted(Path(__file__).parent.glob("*/trial.json"))}
 
 

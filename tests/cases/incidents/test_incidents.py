@@ -14,6 +14,8 @@ from tests.trials.faults import catalogue
 from tests.trials.faults.incidents import incidents, unready_by_network
 from tests.trials.faults.model import together
 
+pytestmark = pytest.mark.slow
+
 RECORDINGS = sorted(path.parent for path in Path(__file__).parent.glob("*/*/fleet.json"))
 
 EXIT_CODES = {"down-api-server-": 11, "down-cilium-operator-": 0}

@@ -24,6 +24,8 @@ from tests.cases.manifests.fake_cluster import merged
 from tests.cases.tool_output.test_tool_output import Recording
 from tests.topologies import vary
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 DIRECTIONS = {"ingress": Direction.INGRESS, "egress": Direction.EGRESS, "internal": None}
 

@@ -237,6 +237,7 @@ def test_field_file(case):
         assert value in accepted.split(" or "), f"{subject}: {reason}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "area", "numbers"),
     [

@@ -343,6 +343,7 @@ def test_a_deleted_service_of_the_kvstore_fails_a_default_run(tmp_path):
     assert f"{deleted.region}: Service clustermesh-apiserver not found" in " ".join(" ".join(report["screen"]).split())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("app", "target", "cause"),
     [
@@ -365,6 +366,7 @@ def test_the_service_of_the_kvstore_must_lead_to_etcd(app, target, cause, tmp_pa
     assert (f"Service clustermesh-apiserver in {old.region}: {cause}" in screen) == bool(cause)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("tier", "errors", "unseen"),
     [

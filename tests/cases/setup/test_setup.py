@@ -11,6 +11,8 @@ from tests.cases.replays import replay_in_process
 from tests.trials.cause_review import review_setup
 from tests.trials.faults.setup import missing_steps
 
+pytestmark = pytest.mark.slow
+
 RECORDINGS = sorted(path.parent for path in Path(__file__).parent.glob("*/*/fleet.json"))
 
 UNCONNECTED = {

@@ -110,6 +110,7 @@ def with_shared_rows(world: World) -> World:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("build", "cases"), [(healthy_world, test_faults.FAULTS), (perfect_cilium, test_cilium_faults.FAULTS)]
 )

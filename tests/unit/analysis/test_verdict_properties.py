@@ -41,6 +41,7 @@ def shuffled(world, seed):
     return replace(world, **changed)
 
 
+@pytest.mark.slow
 @ANY_FACTS
 @given(fault=st.sampled_from(FAULTS), seed=st.integers())
 def test_verdicts_ignore_fact_order(fault, seed):
@@ -65,6 +66,7 @@ def test_one_fault_does_not_hide_another(first, second):
     assert not any(results[requirement].outcome is Outcome.MET for requirement in only_first)
 
 
+@pytest.mark.slow
 @ANY_FACTS
 @given(family=st.sampled_from(FAMILIES), data=st.data())
 def test_missing_fact_crashes_no_judge(family, data):

@@ -115,6 +115,7 @@ def add_node_with_pod(cluster, index, has_block):
     cluster.pod(f"team/app-{index}")["status"]["podIP"] = f"{block}.9"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_blocks", [True, False])
 def test_twice_the_nodes_and_pods_need_at_most_twice_the_comparisons(clusters, monkeypatch, has_blocks):  # noqa: F811
     counts = []

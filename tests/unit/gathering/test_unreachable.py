@@ -238,6 +238,7 @@ def test_lasting_probes_start_again_once_without_a_region():
     assert (rest.pods, rest.generation, rest.without(A, ProbeError())) == (pods[1:], 1, rest)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("cluster", "code"), [(LOST, 1), (UP, 11)])
 def test_doctor_examines_the_other_clusters(servers, monkeypatch, tmp_path, capsys, cluster, code):
     (file := tmp_path / "lab.yaml").write_text(resolve_environment("lab:aws-calico").to_yaml())

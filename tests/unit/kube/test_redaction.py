@@ -78,6 +78,7 @@ def test_preserves_labels_names_and_references(text):
     assert redact(text) == text
 
 
+@pytest.mark.slow
 def test_preserves_recorded_facts(pytestconfig):
     files = list(pytestconfig.rootpath.glob("tests/recordings/*/facts/*"))
     assert files

@@ -18,6 +18,8 @@ from meshproof.kube.errors import KubeconfigError
 from meshproof.kube.proxy import checked_url, proxy_for
 from meshproof.kube.transport import Transport
 
+pytestmark = pytest.mark.slow
+
 CASES = yaml.safe_load((Path(__file__).parents[2] / "cases/access/kubeconfigs.yaml").read_bytes())
 PLUGIN = CASES["exec plugin"]["user"]
 TIMEOUT = 30

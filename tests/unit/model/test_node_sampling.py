@@ -2,11 +2,14 @@
 
 from collections import Counter
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from meshproof.model.facts import ClockOffset
 from meshproof.model.sampling import NodeSample, choose_sample, coverage_note, remote_targets, required_pairs
+
+pytestmark = pytest.mark.slow
 
 
 def mesh(*sizes: int) -> list[tuple[str, str]]:

@@ -15,6 +15,8 @@ from tests.paths import ROOT
 from tests.unit.analysis.survival.outage_samples import outage
 from tests.unit.reporting.html_samples import PLAN, RECORDINGS, finished_run, probe_matrix
 
+pytestmark = pytest.mark.slow
+
 RTO = f"4.0 s (budget {PLAN.budgets.rto.total_seconds():g} s)"
 
 MARKUP = '"></title></script><img class=injected src="https://example.invalid/a"> `<b class=injected>`'

@@ -234,6 +234,7 @@ def test_failed_outage(tmp_path, monkeypatch, anomaly, rpo):
     assert (row.rto.mark, row.rto.text[0], row.rpo.text, row.timeline) == ("failed", "≥", rpo, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("short", "shown"), [("ok", "long"), ("neutral", "long"), ("undecided", "long"), ("failed", "short")]
 )

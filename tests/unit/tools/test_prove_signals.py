@@ -12,6 +12,8 @@ from meshproof.lab.admin import wait_for
 from meshproof.provision.process import Process
 from tests.trials.prove import HEAL_TIMEOUT, ROOT
 
+pytestmark = pytest.mark.slow
+
 DRIVER = """
 import subprocess, sys
 from dataclasses import replace

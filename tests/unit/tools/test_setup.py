@@ -77,6 +77,7 @@ def test_second_run_installs_nothing(checkout: Path) -> None:
     assert run_setup(checkout, "--dev") == (0, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mode", "programs"),
     [

@@ -223,6 +223,7 @@ class TestRegister:
         second(READ, output=(2,))
         assert kinds([*first.operations, *(o for o in second.operations if o.number)]) == [AnomalyKind.UNEXPECTED_VALUE]
 
+    @pytest.mark.slow
     def test_search_limit(self):
         history = HistoryBuilder("r")
         for n in range(40):

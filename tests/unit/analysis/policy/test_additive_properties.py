@@ -5,6 +5,7 @@ from ipaddress import IPv4Address
 from itertools import product
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -216,6 +217,7 @@ def test_kubernetes_agrees_with_reference(policies: list[Policy]) -> None:
     assert_agrees_with_reference(world_with(Engine.KUBERNETES, policies))
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(st.lists(cilium_policies, max_size=4), cilium_options)
 def test_cilium_agrees_with_reference(policies: list[Policy], options: EngineOptions) -> None:

@@ -167,6 +167,7 @@ def test_correct_policy_allows_no_undeclared_flow(engine, dialect):
     assert (result.excess, result.unknown) == ((), ())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("engine", "dialect"), COMBINATIONS)
 @settings(max_examples=40, deadline=None)
 @given(data=st.data(), direction=st.sampled_from(Direction), index=st.integers(0, 2), separate=st.booleans())
@@ -226,6 +227,7 @@ RANDOM_WORLDS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", Engine)
 @settings(max_examples=20, deadline=None)
 @given(data=st.data(), first=st.integers(0, 4))

@@ -22,6 +22,8 @@ from meshproof.probes.agent.routes import route_rows
 from meshproof.probes.observers.routing.kernel import parse_route_rows
 from meshproof.probes.runtime.agent_bundle import AGENT, BOOT, RELAY, agent_modules
 
+pytestmark = pytest.mark.slow
+
 LISTEN = "0A"  # as /proc/net/tcp writes the state
 
 

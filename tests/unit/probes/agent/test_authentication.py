@@ -12,6 +12,8 @@ from meshproof.probes.observers.tls.certificates import forged_credential
 from tests.unit.probes.certificate_authority import CertificateAuthority
 from tests.unit.probes.pgwire_server import PgServer, server_context
 
+pytestmark = pytest.mark.slow
+
 CA = CertificateAuthority()
 NODE, ROOT = CA.issue("node", names=("db.east",)), CA.issue("root")
 FORGED = forged_credential(CA.certificate, "root")

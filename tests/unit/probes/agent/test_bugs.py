@@ -21,6 +21,7 @@ def run(tmp_path):
         yield run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("operation", "exception"),
     [

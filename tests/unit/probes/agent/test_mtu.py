@@ -4,6 +4,8 @@ import subprocess
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 PREFIX = ["unshare", "-Urnmpf", "--kill-child", "--mount-proc"]
 FAR = "10.9.2.2"
 IDENTITY = "west/far"

@@ -12,6 +12,8 @@ from meshproof.kube.retries import RequestPolicy
 from meshproof.probes.agent.clocks import is_conclusive
 from meshproof.probes.runtime.agent_client import run_agent
 
+pytestmark = pytest.mark.slow
+
 WITHIN = timedelta(seconds=10)
 
 CHAIN = """

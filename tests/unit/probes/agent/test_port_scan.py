@@ -12,6 +12,8 @@ from meshproof.kube.exec import ExecResult
 from meshproof.probes.agent import port_scan
 from meshproof.probes.runtime.agent_client import COMMAND, ROUND_MARK, agent_program, framed, read_result
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def port_listeners(pod):

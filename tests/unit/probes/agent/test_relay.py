@@ -131,5 +131,6 @@ def test_exits_on_eof(relay, echo):
     assert running.process.wait(5) == 0
 
 
+@pytest.mark.slow
 def test_exits_when_idle(relay):
     assert relay(idle=1).process.wait(10) != 0

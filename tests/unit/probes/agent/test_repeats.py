@@ -23,6 +23,8 @@ from tests.topologies import aws_calico
 from tests.unit.probes.certificate_authority import CertificateAuthority
 from tests.unit.probes.pgwire_server import PgServer, read_exactly, server_context
 
+pytestmark = pytest.mark.slow
+
 CA = CertificateAuthority()
 NODE = CA.issue("node", names=("db.east",))
 LOOPBACK = IPv4Address("127.0.0.1")

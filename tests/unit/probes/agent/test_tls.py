@@ -11,6 +11,8 @@ import pytest
 from meshproof.probes.agent import tls
 from meshproof.probes.observers.tls.certificates import self_signed_credential
 
+pytestmark = pytest.mark.slow
+
 REQUEST = b"hello"
 
 

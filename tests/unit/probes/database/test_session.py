@@ -14,6 +14,8 @@ from meshproof.probes.database.interface import SessionError
 from meshproof.probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
 from meshproof.probes.database.workload import TABLES
 
+pytestmark = pytest.mark.slow
+
 HOST = "cockroachdb-0.cockroachdb.us-east-1.svc.cluster.local"
 TIMEOUT = timedelta(seconds=20)
 

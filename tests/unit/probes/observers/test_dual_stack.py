@@ -35,6 +35,8 @@ from tests.unit.analysis.policy.conformance import policy_world as world
 from tests.unit.analysis.policy.conformance.test_ipv6 import CIDRS, PLAN, POLICIES, ipv6_of
 from tests.unit.probes.conftest import ForkingPod
 
+pytestmark = pytest.mark.slow
+
 UNSHARE = ["unshare", "-Urnmpf", "--kill-child", "--mount-proc"]
 # A dependency is probed in its real pods only.
 STORES = [

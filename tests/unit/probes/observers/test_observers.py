@@ -470,6 +470,7 @@ def probes_by_endpoints(facts):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("observe", "results"),
     [
@@ -519,6 +520,7 @@ def test_repeated_idle_check_gets_the_first_result(deployed):
     assert [(sample.survived, sample.control) for sample in first.samples] == [(True, True)] * 4
 
 
+@pytest.mark.slow
 def test_performance_measures_pods_and_nodes(deployed):
     facts = observe_performance(*deployed)
     assert [(pair.source_region, pair.target_region) for pair in facts.pairs] == [

@@ -80,6 +80,7 @@ def frequent_thread_switches():
     gc.callbacks.remove(pause)
 
 
+@pytest.mark.slow
 def test_agent_program_is_thread_safe(frequent_thread_switches):
     for _ in range(5):
         _compile_program.cache_clear()

@@ -18,6 +18,8 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import DeadlineExceeded, ExecFailed
 from meshproof.probes.runtime.agent_client import MULTIPLEX_COMMAND, AgentCrashed, run_agent
 
+pytestmark = pytest.mark.slow
+
 WITHIN = timedelta(seconds=30)
 WATCH = {"op": "watch", "targets": [], "sinks": [], "names": [], "dns_every": 1, "timeout": 1, "interval": 0.05}
 

@@ -14,6 +14,8 @@ from meshproof.model.availability import State
 from meshproof.model.fleet import Capability
 from meshproof.probes.runtime import deploy, kubelets, startup
 
+pytestmark = pytest.mark.slow
+
 PODS = "/api/v1/namespaces/meshproof/pods"
 LATE = "east-2"
 NO_STATUS = {"phase": "Pending"}

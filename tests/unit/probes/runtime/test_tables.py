@@ -20,6 +20,8 @@ from meshproof.probes.runtime.tables import BUCKET_END, SharedTable, reducing_co
 from tests.topologies import SAMPLES
 from tests.unit.probes.replayed_mesh import ReplayedMesh
 
+pytestmark = pytest.mark.slow
+
 TESTS = Path(__file__).parents[3]
 ROWS = [f"10.0.{number}.0/24 * [a] \\n é\t{number}" for number in range(40)]
 CHANGED = [*ROWS[:7], *ROWS[8:], ROWS[30], "10.0.2", "  first", "last"]

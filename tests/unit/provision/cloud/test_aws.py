@@ -20,6 +20,8 @@ from meshproof.provision.providers.attach import AttachProvider
 from tests.topologies import aws_calico
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 
+pytestmark = pytest.mark.slow
+
 LAB = aws_calico("demo", regions=2, nodes=2)
 NAMES = [region.name for region in LAB.regions]
 FLEET = Fleet(

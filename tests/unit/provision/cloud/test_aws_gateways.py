@@ -137,6 +137,7 @@ def unmet(responses, plan=PLAN):
     return {name: result for name, result in results.items() if result[0] != "met"}
 
 
+@pytest.mark.slow
 def test_healthy_vpcs(responses, tmp_path):
     assert unmet(responses) == {}
     networks = parse_networks(PLAN.regions, responses)

@@ -22,6 +22,8 @@ from meshproof.storage.run_log import log_to_stream
 from tests.topologies import azure_cilium, vary
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 
+pytestmark = pytest.mark.slow
+
 LAB = azure_cilium("demo")
 EAST, WEST, NORTH = NAMES = [region.name for region in LAB.regions]
 FLEET = Fleet(

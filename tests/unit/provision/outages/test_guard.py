@@ -172,6 +172,7 @@ def assert_heal_leaves_nothing(servers):
     assert (recovery.errors, servers.leases, set(servers.replicas.values())) == ([], {}, {3})
 
 
+@pytest.mark.slow
 def test_heal_leaves_nothing_after_a_death_at_any_request(servers, die, monkeypatch):
     monkeypatch.setattr("meshproof.polling.POLL_BACKOFF", wait_fixed(30))  # a dead machine need not retry often
     left_down = 0
@@ -186,6 +187,7 @@ def test_heal_leaves_nothing_after_a_death_at_any_request(servers, die, monkeypa
     assert left_down
 
 
+@pytest.mark.slow
 def test_heal_resumes_after_its_own_death_at_any_request(servers, die, monkeypatch):
     monkeypatch.setattr("meshproof.polling.POLL_BACKOFF", wait_fixed(30))
     monkeypatch.setattr(lease, "DURATION", timedelta(0))  # no requests are spent on waiting for the expiry

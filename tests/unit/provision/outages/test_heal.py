@@ -150,6 +150,7 @@ def test_removes_a_record_without_its_optional_keys(servers, record, heal):
     assert (heal()[0], servers.leases) == (0, {})
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("record")
 @pytest.mark.parametrize("target", ["prod.yaml", PLAN.name])
 @pytest.mark.parametrize(

@@ -34,6 +34,8 @@ from tests.unit.probes.database.cockroachdb.wire_double import SqlError
 from tests.unit.provision.outages.api_double import NAME, PODS, Client
 from tests.unit.scenarios.survival.model import EAST, PLAN, WEST
 
+pytestmark = pytest.mark.slow
+
 ABSENT = sentinel("ABSENT")
 
 # What can be absent or different in a cluster that is as safe. The tests fail if an entry is missing or unnecessary.

@@ -32,6 +32,8 @@ from meshproof.provision.provider import allow_disruption, provider_for
 from meshproof.provision.providers.lab import lab_environment
 from meshproof.storage.files import read_bytes
 
+pytestmark = pytest.mark.slow
+
 REGIONS = ("us-east-1", "us-east-2", "us-west-1")
 
 

@@ -27,6 +27,8 @@ from tests.checks import decided
 from tests.unit.scenarios.survival.model import EAST, NODES, PLAN, REGIONS, SPREAD, WEST, Model, record
 from tests.unit.scenarios.survival.virtual_time import Clock
 
+pytestmark = pytest.mark.slow
+
 CATALOGUE = load_catalogue()
 IN_EAST = (1, 2, 3)
 VOTERS = st.sampled_from([SPREAD, (1, 4, 7), IN_EAST, (4, 5, 7), (1, 4, 7, 8, 9), (1, 2, 4, 7)])

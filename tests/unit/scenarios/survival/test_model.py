@@ -32,6 +32,8 @@ from meshproof.suites.survival.test_quorum import (
 from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, WEST, Model, modelled, record, run_series
 from tests.unit.scenarios.survival.virtual_time import Clock
 
+pytestmark = pytest.mark.slow
+
 MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE
 ISOLATION, POWER = plan_experiments(PLAN, OutageMode, all_outages=False)
 PODS_EAST, PODS_WEST = (Experiment(f"pods-{region}", OutageMode.PODS, region=region) for region in (EAST, WEST))

@@ -20,6 +20,8 @@ from meshproof.suites.survival.test_failover import (
 from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, REGIONS, WEST, Model, Session, record
 from tests.unit.scenarios.survival.virtual_time import Clock
 
+pytestmark = pytest.mark.slow
+
 WITH_CANARY = replace(PLAN, database=replace(PLAN.database, canaries=(Canary("shop", "SELECT 1", "orders"),)))
 DEFAULTS = replace(WITH_CANARY, budgets=Budgets(), outages=OutageSettings(hold=None))
 PODS_WEST = Experiment("pods", OutageMode.PODS, region=WEST)

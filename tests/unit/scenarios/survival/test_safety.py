@@ -29,6 +29,8 @@ from tests.unit.scenarios.survival.model import (
 )
 from tests.unit.scenarios.survival.virtual_time import Thread
 
+pytestmark = pytest.mark.slow
+
 
 @dataclass(frozen=True)
 class Runner:

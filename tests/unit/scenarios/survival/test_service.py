@@ -16,6 +16,8 @@ from meshproof.scenarios.survival.experiments import Experiment, TargetRegions
 from meshproof.suites.survival import test_failover, test_quorum
 from tests.unit.scenarios.survival import model
 
+pytestmark = pytest.mark.slow
+
 HOLD_S = 36
 PLAN = replace(model.PLAN, outages=OutageSettings(hold=timedelta(seconds=HOLD_S)))
 DAMAGE = [

@@ -1,20 +1,20 @@
 """An outage that harms the database is the last one, and its downtime is bounded. Runs on the model of CockroachDB."""
 
 from dataclasses import replace
+from datetime import date
 from functools import partial
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
-from datetime import date
 from meshproof.judge.gate import Gate
 from meshproof.judge.results import RequirementResult, RunResults
 from meshproof.model.catalogue import load_catalogue
-from meshproof.model.plan import GateScope
-from meshproof.model.verdict import Outcome
 from meshproof.model.facts import Impact, Milestone
 from meshproof.model.fleet import Capability, Fleet, OutageMode
+from meshproof.model.plan import GateScope
+from meshproof.model.verdict import Outcome
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.guard import Guard, GuardedOutages, OutageSteps
 from meshproof.provision.outages.journal import Journal
@@ -22,6 +22,8 @@ from meshproof.reporting.compliance import Report
 from meshproof.scenarios.survival.experiments import Experiment, FaultDurations, TargetRegions
 from meshproof.storage.safety import stop_disruptions, stop_reason
 from tests.unit.scenarios.survival.model import EAST, PLAN, WEST, modelled, run_series
+
+pytestmark = pytest.mark.slow
 
 FIRST = Experiment("first", OutageMode.PODS, region=WEST)
 SECOND = Experiment("second", OutageMode.PODS, region=EAST)

@@ -37,6 +37,7 @@ def tried(monkeypatch):
     return paths
 
 
+@pytest.mark.slow
 def test_the_example_of_the_manual(plan, servers, certificates, tried):
     plan = with_documented_policy(plan)
     with closing(adapter(plan, servers, certificates)) as database:

@@ -26,6 +26,8 @@ from tests.unit.analysis.formation.database_world import workloads
 from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES, Range
 from tests.unit.probes.database.cockroachdb.conftest import VERIFIER, LocalDialer, adapter, served
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT = timedelta(seconds=10)
 THROTTLED = ("XXC02", "No license installed. The maximum number of concurrently open transactions has been reached.")
 newest_release = pytest.mark.parametrize("cluster", RELEASES[-1:], indirect=True)

@@ -33,7 +33,7 @@ PROGRAM = os.environ.get("COCKROACH", "")
 TARGETS = [*((release, "root") for release in RELEASES), (RELEASES[-1], VERIFIER)]
 TARGETS += [("real", user) for user in ("root", VERIFIER) if PROGRAM]
 
-pytestmark = pytest.mark.timeout(900 if PROGRAM else 120)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900 if PROGRAM else 120)]
 
 
 @pytest.fixture(scope="module")

@@ -15,6 +15,8 @@ from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS, RELEA
 from tests.unit.probes.database.cockroachdb.conftest import LocalDialer
 from tests.unit.probes.database.cockroachdb.test_mismatches import OtherRelease, renamed
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cluster(tmp_path):

@@ -25,6 +25,8 @@ from tests.unit.probes.database.cockroachdb.conftest import LocalDialer, adapter
 from tests.unit.probes.database.cockroachdb.test_cockroachdb import JUDGES, outcomes
 from tests.unit.probes.database.cockroachdb.wire_double import SqlError
 
+pytestmark = pytest.mark.slow
+
 QUERY = "SELECT 42"
 WITHHELD = {"DB-FORM-011": "inconclusive", "NET-MTU-010": "inconclusive"}
 TIMED_OUT = ("57014", "query execution canceled due to statement timeout")

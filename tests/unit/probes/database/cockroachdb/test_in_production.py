@@ -16,6 +16,8 @@ from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES, Rang
 from tests.unit.probes.database.cockroachdb.conftest import VERIFIER, adapter
 from tests.unit.probes.database.cockroachdb.test_cockroachdb import JUDGES, lost_with, newest_release
 
+pytestmark = pytest.mark.slow
+
 VALUE = "jane doe@example.com"
 SAFE, IN_ONE_REGION = (1, 2, 4, 5, 7), (1, 2, 3)
 

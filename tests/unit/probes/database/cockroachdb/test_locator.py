@@ -18,6 +18,7 @@ def cluster(tmp_path):
     return cluster
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("locality", "advisory"),
     [("zone={}-a", True), ("dc={},rack=1", True), ("region=AWS_{}", True), ("zone=a", False), ("", False)],

@@ -15,6 +15,8 @@ from tests.unit.probes.database.cockroachdb.conftest import NODE_USAGES, adapter
 from tests.unit.probes.database.cockroachdb.test_cockroachdb import TIMEOUT, outcomes
 from tests.unit.probes.database.cockroachdb.wire_double import SqlError
 
+pytestmark = pytest.mark.slow
+
 
 class OtherRelease(ClusterDouble):
     """Passes the result of each statement that contains `part` through `change`."""

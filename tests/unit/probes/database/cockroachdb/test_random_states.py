@@ -20,6 +20,8 @@ from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS, Range
 from tests.unit.probes.database.cockroachdb.reference import Truth
 from tests.unit.probes.database.cockroachdb.scenario import FORBIDDEN, TIMEOUT, Scenario, connected
 
+pytestmark = pytest.mark.slow
+
 STATES = 5000 if os.environ.get("HYPOTHESIS_PROFILE") == "search" else 300
 BATCH = 50
 

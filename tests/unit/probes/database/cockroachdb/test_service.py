@@ -11,6 +11,8 @@ from meshproof.gathering.stop_condition import Poll, ServiceSampler, StopConditi
 from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES, ClusterDouble
 from tests.unit.probes.database.cockroachdb.conftest import adapter, served
 
+pytestmark = pytest.mark.slow
+
 
 def moved_to(at, samples):
     operations = [replace(op, invoked=at, completed=at) for op in samples.operations]

@@ -224,6 +224,7 @@ def describe(name):
     return "\n  ".join(line for line in lines if not line.endswith(": ") and line) + "\n"
 
 
+@pytest.mark.slow
 def test_the_words_for_each_state():
     text = "".join(map(describe, STATES))
     if os.environ.get("UPDATE_VERDICTS"):

@@ -27,6 +27,8 @@ from tests.unit.analysis.dns.dns_world import perfect_dns
 from tests.unit.probes.agent.test_dns import serving
 from tests.unit.probes.observers.dns.test_observer import FakeDnsCluster
 
+pytestmark = pytest.mark.slow
+
 LAB = aws_calico("demo", engine=COCKROACHDB, nodes=5)
 HERE, THERE, _ = (region.name for region in LAB.regions)
 NODES = [(region.name, node.name) for region in LAB.regions for node in region.nodes]

@@ -89,6 +89,7 @@ def test_captures_probes_with_wrong_port_and_vni(apply_filter):
     assert apply_filter(encapsulated(Encapsulation.VXLAN, port=8473, vni=77))
 
 
+@pytest.mark.slow
 def test_geneve_options_are_skipped(apply_filter):
     plain = encapsulate(Encapsulation.GENEVE, INNER, vni=6, mac=MAC)
     packet = over_udp(6081, bytes([2]) + plain[1:8] + bytes(8) + plain[8:])

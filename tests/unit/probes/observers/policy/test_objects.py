@@ -35,6 +35,8 @@ from meshproof.suites.policy.test_denied import test_undeclared_ingress_is_denie
 from meshproof.suites.policy.test_rules import test_policies_pass_dry_run
 from tests.topologies import vary
 
+pytestmark = pytest.mark.slow
+
 EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())
 CRD = "/apis/crd.projectcalico.org/v1"
 NETWORKING = "/apis/networking.k8s.io/v1"

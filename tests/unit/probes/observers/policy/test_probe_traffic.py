@@ -232,6 +232,7 @@ OPEN_INGRESS = database_policies(ingress=[{"ports": [{"port": SQL}]}])
 OPEN_EGRESS = database_policies(egress=[{}])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cni", Cni)
 @pytest.mark.parametrize(
     ("written", "enforced", "violated"),

@@ -1,0 +1,51 @@
+"""What no recording has: the exit code after a failure outside the requirements."""
+
+from dataclasses import replace
+
+import pytest
+
+from meshproof.judge.results import CheckResult
+from meshproof.judge.run import Request, Session, judge_run
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.verdict import conclude, inconclusive
+from meshproof.storage.run_folder import begin_run
+from meshproof.storage.safety import stop_disruptions
+from meshproof.storage.selection import SelectedCheck
+
+MUST, SHOULD = "NET-ADDR-001", "NET-POD-013"
+MET = conclude(expected="it holds", examined=1, gaps=())
+HEALTHY = Session(
+    [SelectedCheck(name, name, needs_environment=False) for name in (MUST, SHOULD)],
+    [CheckResult(name, name, MET) for name in (MUST, SHOULD)],
+)
+FAILED_TEARDOWN = CheckResult(SHOULD, SHOULD, inconclusive("a pod was left"), phase="teardown")
+
+
+@pytest.fixture
+def run(tmp_path):
+    return begin_run(tmp_path, "prod")
+
+
+def exit_code(run, **changes):
+    return judge_run(run, load_catalogue(), None, replace(HEALTHY, **changes), Request(filters=("-k",))).exit_code
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({}, 0),
+        ({"has_other_failures": True}, 1),
+        ({"lost": {"a test without a requirement": "worker gw0 crashed"}}, 1),
+        ({"lost": {SHOULD: "worker gw0 crashed"}}, 11),
+        ({"results": [*HEALTHY.results, FAILED_TEARDOWN]}, 11),
+        ({"has_environment_error": True}, 11),
+    ],
+)
+def test_a_run_passes_only_if_nothing_went_wrong_beside_its_checks(run, changes, expected):
+    assert exit_code(run, **changes) == expected
+
+
+def test_a_run_that_was_stopped_does_not_pass(run):
+    stop_disruptions(run, "a write was lost")
+
+    assert exit_code(run) == 11
