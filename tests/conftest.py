@@ -44,9 +44,10 @@ if "HYPOTHESIS_PROFILE" not in os.environ:
 
 
 @pytest.hookimpl(optionalhook=True)
-def pytest_xdist_auto_num_workers():
-    """One more than there are CPUs, because some tests wait for the kernel's timers."""
-    return min(usable_cpus() + 1, usable_memory() // WORKER_BYTES, MAX_WORKERS)
+def pytest_xdist_auto_num_workers(config):
+    """One more than there are CPUs if the slow tests run, because some wait for the kernel's timers."""
+    spare = "not slow" not in config.option.markexpr
+    return min(usable_cpus() + spare, usable_memory() // WORKER_BYTES, MAX_WORKERS)
 
 
 def pytest_configure(config):

@@ -164,6 +164,7 @@ SETUPS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SETUPS)
 def test_setup(name):
     case, expected, numbers = SETUPS[name]

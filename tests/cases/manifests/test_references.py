@@ -24,6 +24,8 @@ from tests.cases.manifests.fake_cluster import merged
 from tests.cases.manifests.test_manifest_cases import BASE, fake_mesh
 from tests.cases.replays import replay_in_process
 
+pytestmark = pytest.mark.slow
+
 HEALTHY = ROOT / "tests/cases/real_faults"
 NODE_SECRET, SETTINGS, ACCOUNT = (
     "Secret <ns>/cockroachdb.node",
@@ -343,7 +345,6 @@ def test_a_deleted_service_of_the_kvstore_fails_a_default_run(tmp_path):
     assert f"{deleted.region}: Service clustermesh-apiserver not found" in " ".join(" ".join(report["screen"]).split())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("app", "target", "cause"),
     [
@@ -366,7 +367,6 @@ def test_the_service_of_the_kvstore_must_lead_to_etcd(app, target, cause, tmp_pa
     assert (f"Service clustermesh-apiserver in {old.region}: {cause}" in screen) == bool(cause)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("tier", "errors", "unseen"),
     [

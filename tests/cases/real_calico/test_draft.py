@@ -20,6 +20,8 @@ from tests.cases.replays import judge_in_process
 from tests.cases.tool_output.test_tool_output import Recording, recorded
 from tests.topologies import vary
 
+pytestmark = pytest.mark.slow
+
 MESH = Recording("real-calico-3.33")
 FLEET = recorded(Fleet, MESH.folder / "fleet.json")
 EAST = "us-east-1"

@@ -29,6 +29,8 @@ from tests.checks import with_waivers
 from tests.unit.analysis.policy.conformance import policy_world as world
 from tests.unit.analysis.policy.conformance.policy_world import EAST, MIDDLE, PARTICIPANTS, PLAN, REGIONS, WEST
 
+pytestmark = pytest.mark.slow
+
 DENY_JUDGES = (check_undeclared_ports, test_undeclared_ingress_is_denied, test_undeclared_egress_is_denied)
 ALLOW_JUDGES = (
     test_database_pods_reach_peers_and_dependencies,

@@ -23,6 +23,8 @@ from tests.cases.manifests.test_designs import init
 from tests.cases.manifests.test_manifest_cases import BASE
 from tests.cases.replays import replay_in_process
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 UNDECLARED = "NET-POL-013"
 CACHE = IPv4Address("169.254.25.10")
@@ -37,7 +39,6 @@ def dns_answer(report):
     return next(answer["answer"] for answer in report["answers"] if answer["question"] == "dns")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("recording", ["dns-8053-denied", "dns-8053-restarted"])
 def test_a_rule_for_port_53_denies_queries_to_another_target_port(tmp_path, recording):
     report = replay_in_process(HERE / recording, tmp_path)
@@ -51,7 +52,6 @@ def test_a_rule_for_the_target_port_is_declared(tmp_path):
     assert dns_answer(replay_in_process(HERE / "dns-8053-allowed", tmp_path, exit_code=0)) == "yes"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("recording", "observed"),
     [

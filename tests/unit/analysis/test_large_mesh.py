@@ -39,6 +39,7 @@ def sampled(profile: str, nodes: int) -> tuple[LargeMesh, dict[str, Any]]:
     return mesh, mesh.families()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("profile", MESH_PROFILES)
 def test_probes_grow_linearly(profile: str) -> None:
     small, large = (count_probes(sampled(profile, nodes)[1]) for nodes in (10, 20))

@@ -17,6 +17,8 @@ from tests.unit.analysis.judges import JUDGES, ids_with_outcome, verdicts
 from tests.unit.analysis.test_faults import FAULTS, HEALTHY
 from tests.unit.analysis.world import healthy_world, remove_item
 
+pytestmark = pytest.mark.slow
+
 ANY_FACTS = settings(max_examples=25, deadline=None, suppress_health_check=list(HealthCheck))
 FAMILIES = [
     family.name
@@ -41,7 +43,6 @@ def shuffled(world, seed):
     return replace(world, **changed)
 
 
-@pytest.mark.slow
 @ANY_FACTS
 @given(fault=st.sampled_from(FAULTS), seed=st.integers())
 def test_verdicts_ignore_fact_order(fault, seed):
@@ -66,7 +67,6 @@ def test_one_fault_does_not_hide_another(first, second):
     assert not any(results[requirement].outcome is Outcome.MET for requirement in only_first)
 
 
-@pytest.mark.slow
 @ANY_FACTS
 @given(family=st.sampled_from(FAMILIES), data=st.data())
 def test_missing_fact_crashes_no_judge(family, data):

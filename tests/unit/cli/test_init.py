@@ -322,6 +322,7 @@ def test_egress_is_required_if_any_cluster_restricts_it(clusters, spec, ingress_
     assert init()["policy"].get("ingress_only") is ingress_only
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("resource", "spec", "selects"),
     [

@@ -27,6 +27,8 @@ from tests.paths import ROOT
 from tests.topologies import vary
 from tests.unit.probes.observers.policy.test_probe_traffic import DENY, calico, fleet_of, stored
 
+pytestmark = pytest.mark.slow
+
 Grant = namedtuple("Grant", "verb group resource name namespace")
 SAMPLES = ["aws-calico", "azure-cilium"]
 ALL = ("--disruption",)
@@ -149,7 +151,6 @@ def test_rule_formatting():
     assert str(rule) == "get configmaps/coredns in namespace kube-system"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("sample", SAMPLES)
 def test_each_tier_adds_only_what_it_says(manifest, sample):
     tiers = [manifest(sample, tier=tier) for tier in ("read-only", "probes", "node-access", "secrets")]
@@ -275,7 +276,6 @@ def test_probe_namespace_is_global_in_cluster_mesh(manifest):
 EVERY_OUTAGE = {"shared": ["dns", "cni", "nodes"], "partition_image": "nft"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("tier", ["probes", "node-access", "secrets"])
 @pytest.mark.parametrize("sample", SAMPLES)
 def test_disruption_changes_nothing_of_the_verifier(manifest, sample, tier):
@@ -291,7 +291,6 @@ def test_disruption_changes_nothing_of_the_verifier(manifest, sample, tier):
     assert {grant.verb for grant in grants(nightly) if grant.resource == "leases"} == {"get"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("tier", ["probes", "secrets"])
 @pytest.mark.parametrize(
     ("outage", "added"),

@@ -26,6 +26,8 @@ from meshproof.storage.facts import write_outage_state
 from meshproof.storage.safety import begin_outage, end_outage, stop_reason
 from tests.unit.scenarios.survival.model import CENTRE, PLAN, REGIONS, WEST, modelled
 
+pytestmark = pytest.mark.slow
+
 WITH_CANARY = replace(PLAN, database=replace(PLAN.database, canaries=(Canary("shop", "SELECT 1", "orders"),)))
 
 
@@ -198,7 +200,6 @@ def test_a_failure_from_before_the_run_may_still_spread(watch):
     assert watch(spread, start=0) == ""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("seconds", "slow", "period"), [(1.3, 1, 12), (1.3, 1, 2), (8, 1, 6), (1.3, 12, 60)])
 def test_a_busy_database_that_answers_does_not_stop_the_run(watch, seconds, slow, period):
     def back_up(context, poll):
@@ -207,7 +208,6 @@ def test_a_busy_database_that_answers_does_not_stop_the_run(watch, seconds, slow
     assert watch(back_up, start=2, steps=55) == ""
 
 
-@pytest.mark.slow
 def test_rare_errors_do_not_add_up_over_hours(watch):
     def fail_rarely(context, poll):
         context.database.cut_clients = set() if poll % 35 else {WEST}

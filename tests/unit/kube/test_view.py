@@ -147,6 +147,7 @@ def test_expired_continue_token_restarts_the_list(cluster, monkeypatch):
         cluster.list_pages(PODS)
 
 
+@pytest.mark.slow
 def test_observers_share_one_list_and_leave_other_teams_alone(api, tmp_path):
     facts = gather(Path(__file__).parents[2] / "recordings/real-calico", tmp_path / "kubeconfig")
     assert sum(path == PODS and query.keys() == {"limit"} for _, path, query, _ in api.requests) == 3

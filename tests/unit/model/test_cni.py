@@ -63,6 +63,7 @@ def test_a_choice_for_unnamed_cnis_is_recognized(source):
     assert offending_lines(source) == [1]
 
 
+@pytest.mark.slow
 def test_no_code_chooses_for_a_cni_that_it_does_not_name():
     """Put a constant into `CniTraits`. For a difference in behaviour, write a `match` that names every CNI."""
     # rglob follows no links, so it does not reach the lab through meshproof/.

@@ -8,6 +8,8 @@ from meshproof.provision.addons.credentials import CILIUM_CA, DATABASE_CA
 from meshproof.provision.errors import ProvisionError
 from tests.unit.provision.addon_recorder import Recorder, sample
 
+pytestmark = pytest.mark.slow
+
 RELEASES = [("calico", "calico"), ("cilium", "cilium"), ("native", "cockroachdb")]
 DATABASE_POD = {"metadata": {"name": "db-0"}, "spec": {"containers": [{"image": "cockroachdb/cockroach:v25.4.16"}]}}
 

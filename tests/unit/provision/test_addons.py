@@ -31,6 +31,8 @@ from meshproof.suites.routing.test_ip_pools import test_remote_cidrs_have_disabl
 from tests.cases.harness import judge
 from tests.unit.provision.addon_recorder import COREFILES, KINDS, ROOT, Recorder, bare_cluster, sample
 
+pytestmark = pytest.mark.slow
+
 EAST = "us-east-1"
 
 

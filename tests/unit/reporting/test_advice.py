@@ -49,6 +49,7 @@ def literal_next_checks():
                 yield "X".join(str(part.value) for part in ast.walk(call.args[0]) if isinstance(part, ast.Constant))
 
 
+@pytest.mark.slow
 def test_no_next_check_asks_for_a_change():
     entries = [entry.next_check for entry in (*load_catalogue().requirements, *watch_requirements())]
     texts = [*entries, *literal_next_checks(), *_NEXT_CHECKS.values(), *NODE_CHECKS.values()]
@@ -58,6 +59,7 @@ def test_no_next_check_asks_for_a_change():
     assert list(filter(CHANGE.search, texts)) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("area", sorted(path.parent.name for path in ROOT.glob("suites/*/requirements.yaml")))
 def test_no_cause_or_remark_of_a_check_asks_for_a_change(area):
     texts = []

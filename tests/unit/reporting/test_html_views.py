@@ -225,6 +225,7 @@ def test_worst_policy_row_is_first(changes, status, text):
     assert text in result.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("anomaly", "rpo"), [("lost write", "writes lost"), ("stale read", "not confirmed")])
 def test_failed_outage(tmp_path, monkeypatch, anomaly, rpo):
     record = outage(downtime={B: UNTIL_HEALED})

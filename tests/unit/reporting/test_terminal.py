@@ -14,6 +14,8 @@ from meshproof.reporting.terminal import format_answers, format_summary
 from tests.screen import ROWS, count_rows
 from tests.unit.reporting.html_samples import finished_run
 
+pytestmark = pytest.mark.slow
+
 
 def plain(text, **_):
     return text

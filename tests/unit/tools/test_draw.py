@@ -14,6 +14,8 @@ from tests.trials.faults.reference import LabHealth
 from tests.trials.faults.survey import Failure
 from tests.trials.properties import ScriptTrial, Trial, broken_properties
 
+pytestmark = pytest.mark.slow
+
 NAMES = {f"{region}.{name}": Failure(name, region, (), ()) for region in "ab" for name in "wxyz"}
 HEALTHY = LabHealth(traffic=True, dns=True, members=3, silent_clusters=(), is_observable=True, is_ready=True)
 UNREADY = replace(HEALTHY, is_ready=False)

@@ -10,6 +10,8 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[3]
 
 FAKE_PYTHON = """\
@@ -77,7 +79,6 @@ def test_second_run_installs_nothing(checkout: Path) -> None:
     assert run_setup(checkout, "--dev") == (0, [])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mode", "programs"),
     [

@@ -3,6 +3,7 @@
 from dataclasses import replace
 from itertools import chain, combinations, permutations
 
+import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
@@ -11,6 +12,8 @@ from meshproof.analysis.history.check import check_history
 from meshproof.analysis.history.register import check_register, first_nonlinearizable, observed_value
 from meshproof.model.facts.operation import Operation, OperationType
 from tests.unit.analysis.history.histories import EAST, FAILED, OK, UNKNOWN, correct_histories
+
+pytestmark = pytest.mark.slow
 
 FEW_EXAMPLES = settings(max_examples=30, deadline=None)
 

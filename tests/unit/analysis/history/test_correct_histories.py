@@ -1,10 +1,13 @@
 """The history checkers report no false positives, even with indeterminate operations."""
 
+import pytest
 from hypothesis import given, settings
 
 from meshproof.analysis.history.check import check_history
 from meshproof.model.facts.operation import OperationType
 from tests.unit.analysis.history.histories import correct_histories, definite_anomalies
+
+pytestmark = pytest.mark.slow
 
 REGISTERS = (OperationType.READ, OperationType.WRITE, OperationType.COMPARE_AND_SET)
 

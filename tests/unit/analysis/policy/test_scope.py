@@ -17,6 +17,8 @@ from meshproof.storage.serialization import from_json, to_json
 from meshproof.suites.policy import test_rules as rules
 from tests.trials.bench_tenants import add_tenants
 
+pytestmark = pytest.mark.slow
+
 RECORDINGS = Path(__file__).parents[3] / "recordings"
 CALICO = "projectcalico.org/v3"
 CONTRADICTION = {"matchExpressions": [{"key": "a", "operator": operator} for operator in ("Exists", "DoesNotExist")]}

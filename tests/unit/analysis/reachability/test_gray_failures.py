@@ -98,6 +98,7 @@ def test_upper_bound_without_events():
     assert upper_bound(0, 1000, 0.99) == pytest.approx(1 - 0.01 ** (1 / 1000), rel=1e-4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [4, 40])
 @pytest.mark.parametrize(
     ("fails", "places"),

@@ -3,10 +3,13 @@
 from collections import Counter
 from itertools import permutations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from meshproof.analysis.reachability.sampling import choose_pairs
+
+pytestmark = pytest.mark.slow
 
 NODES = st.lists(st.integers(1, 6), min_size=2, max_size=8)
 """The number of pods on each node."""

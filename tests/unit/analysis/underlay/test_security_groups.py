@@ -23,6 +23,8 @@ from meshproof.analysis.underlay.security_groups.flow_sets import (
 )
 from meshproof.model.facts import SecurityGroup, SecurityRule
 
+pytestmark = pytest.mark.slow
+
 ALL_FLOWS = flows([ANYWHERE])
 
 # Boundary values of the generated rules, few enough to enumerate every combination.

@@ -370,6 +370,7 @@ def test_conforming_facts_are_met(world: Callable[[], CloudWorld]) -> None:
     assert not unmet
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS, ids=[fault.name for fault in FAULTS])
 def test_fault_violates_expected_requirements(fault: CloudFault) -> None:
     world = fault.inject(fault.world())

@@ -32,6 +32,8 @@ from meshproof.lab.runtime.host import search_path
 from tests.shared_lab import skip_without_lab
 from tests.unit.lab.cilium.sample_state import EAST, WEST, node
 
+pytestmark = pytest.mark.slow
+
 LOOPBACK = IPv4Address("127.0.0.1")
 TIMEOUT_S = 20
 ETCD = shutil.which("etcd", path=search_path())

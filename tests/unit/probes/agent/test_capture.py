@@ -13,6 +13,8 @@ import pytest
 from meshproof.probes.agent.background import control_address
 from meshproof.probes.observers.mtu.capture import capture_filter
 
+pytestmark = pytest.mark.slow
+
 LOOPBACK = "127.0.0.1"
 
 

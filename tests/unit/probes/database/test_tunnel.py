@@ -21,6 +21,8 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from tests.topologies import aws_calico
 
+pytestmark = pytest.mark.slow
+
 EAST = "us-east-1"
 V4_ONLY = ("v4.channel.k8s.io",)
 

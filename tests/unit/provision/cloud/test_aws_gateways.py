@@ -16,6 +16,8 @@ from meshproof.provision.environment.file import read_cloud_file
 from meshproof.storage.serialization import to_json
 from tests.cases.harness import judge, plan_of
 
+pytestmark = pytest.mark.slow
+
 EAST, WEST = NAMES = ["us-east-1", "us-west-2"]
 PLAN = plan_of(
     "name: eks\ncni: {kind: native}\nunderlay: {cloud: aws, probe_traffic: false}\nregions:\n"
@@ -137,7 +139,6 @@ def unmet(responses, plan=PLAN):
     return {name: result for name, result in results.items() if result[0] != "met"}
 
 
-@pytest.mark.slow
 def test_healthy_vpcs(responses, tmp_path):
     assert unmet(responses) == {}
     networks = parse_networks(PLAN.regions, responses)

@@ -17,6 +17,8 @@ from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES, Clus
 from tests.unit.probes.database.cockroachdb.conftest import certificates, database, plan, servers  # noqa: F401
 from tests.unit.scenarios.survival.model import EAST, PLAN, REBALANCE_S, WEST, modelled, run_series
 
+pytestmark = pytest.mark.slow
+
 DEFAULTS = replace(PLAN, budgets=Budgets(), outages=OutageSettings(hold=None))
 PODS = Experiment("pods", OutageMode.PODS, region=WEST)
 FIVE_MINUTES = timedelta(minutes=5)

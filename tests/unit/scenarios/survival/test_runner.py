@@ -23,6 +23,8 @@ from meshproof.suites.survival.test_quorum import test_quorum_loss_stops_writes_
 from tests.unit.scenarios.survival.history_file import read_history
 from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, REGIONS, WEST, modelled, record, run_series
 
+pytestmark = pytest.mark.slow
+
 PODS = Experiment("pods-east", OutageMode.PODS, region=EAST)
 CONTROL_PLANE = Experiment("control-plane-primary", OutageMode.CONTROL_PLANE, TargetRegions.PRIMARY)
 ISOLATION = Experiment("isolation-primary", OutageMode.ISOLATION, TargetRegions.PRIMARY)

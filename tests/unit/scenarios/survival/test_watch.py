@@ -25,6 +25,8 @@ from meshproof.suites.survival.watch import watch_verdicts
 from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, REGIONS, SLOW_RATE, WEST, Model, ModelMonitor
 from tests.unit.scenarios.survival.virtual_time import Thread, virtual_time
 
+pytestmark = pytest.mark.slow
+
 FLEET = Fleet(PLAN, "model", (), frozenset({Capability.DATABASE}))
 NETWORK_ONLY = Fleet(replace(PLAN, database=None), "model", (), frozenset())
 WITHOUT_SQL = replace(PLAN, scope=replace(PLAN.scope, exclude=("database.access",)))

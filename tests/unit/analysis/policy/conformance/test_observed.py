@@ -123,6 +123,7 @@ def test_reports_probe_gap(judge):
     assert "quota exceeded" in verdict.observed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", UNDECLARED)
 def test_passed_undeclared_flow_is_violated(name):
     judge, flow = UNDECLARED[name]

@@ -21,6 +21,8 @@ from meshproof.suites.reachability import test_performance as checks
 from tests.unit.probes import serial_requests
 from tests.unit.probes.serial_requests import RTT_S, HealthyMesh, transfer_round
 
+pytestmark = pytest.mark.slow
+
 FLOOR = 1_250_000
 SMALL = round(performance.WINDOWS * FLOOR * RTT_S)
 
@@ -77,7 +79,6 @@ def test_groups_of_sources_follow_the_links(nodes, has_room, sizes):
     assert taken == sizes
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("mbps", "most_mb"), [(40, 810), (64, 810), (90, 420), (150, 470), (1000, 365)])
 def test_transfers_that_share_a_narrow_link_meet_the_budget(monkeypatch, mbps, most_mb):
     noise, sent = Random(1), []
