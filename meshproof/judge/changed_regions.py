@@ -16,8 +16,8 @@ from meshproof.model.unreachable import REQUIREMENT, UnreachableCluster, depends
 from meshproof.model.verdict import Decision, Finding, Status
 from meshproof.storage.facts import FactReader
 
-_PREFERRED = {REQUIREMENT: -2, "DB-FORM-001": -1}
-"""The requirements about the regions and the members come before the others."""
+_PREFERRED = {REQUIREMENT: -3, "DB-FORM-001": -2, "NET-DNS-001": -1}
+"""The requirements about the regions, their members and their zones come before the others."""
 
 _DIFFERS = Decision(Status.FAILS, "it differs from the environment file")
 _EXPECTED = "the regions of the mesh"

@@ -14,6 +14,7 @@ the region is connected, and has no member yet:
   recording: azure-cilium/region-connected
   exit: 0
   says: ["the environment file: lacks a region, since every cluster is configured to connect to"]
+  omits: [NET-POL-019]
 
 the region has a member, which is the primary:
   recording: aws-calico/region-added

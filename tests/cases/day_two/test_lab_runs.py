@@ -10,7 +10,6 @@ import pytest
 from meshproof.probes.observers.observer import families
 from meshproof.storage.facts import facts_file, read_facts, write_facts
 from tests.cases.edges.edits import edited
-from tests.cases.expected import expected_file
 from tests.cases.harness import read_case
 from tests.cases.replays import replay_in_process
 
@@ -46,10 +45,3 @@ def test_lab_run(case, tmp_path):
     assert advisories.issuperset(case.get("advisories", ()))
     assert [text for text in case.get("says", ()) if text not in screen] == []
     assert [text for text in case.get("omits", ()) if text in screen] == []
-
-
-@pytest.mark.xfail(strict=True, reason="it is the first of two advisories with that finding, and brings its own risk")
-def test_a_region_that_the_file_lacks_is_not_shown_as_a_fault_of_the_policy():
-    stored = expected_file(FOLDER / "azure-cilium/region-connected").read_text(encoding="utf-8")
-
-    assert "NET-POL-019" not in stored.partition("# Last screen")[2]
