@@ -1,4 +1,4 @@
-"""What no recording has: the exit code after a failure outside the requirements."""
+"""What no expected.txt shows: failures outside the requirements, repetitions and contradictions."""
 
 from dataclasses import replace
 
@@ -7,10 +7,14 @@ import pytest
 from meshproof.judge.results import CheckResult
 from meshproof.judge.run import Request, Session, judge_run
 from meshproof.model.catalogue import load_catalogue
+from meshproof.model.changes import DiscardedResult
 from meshproof.model.verdict import conclude, inconclusive
+from meshproof.storage.changes import ChangeLog
 from meshproof.storage.run_folder import begin_run
 from meshproof.storage.safety import stop_disruptions
 from meshproof.storage.selection import SelectedCheck
+from tests.cases.expected import RECORDINGS
+from tests.cases.replays import judge_in_process
 
 MUST, SHOULD = "NET-ADDR-001", "NET-POD-013"
 MET = conclude(expected="it holds", examined=1, gaps=())
@@ -26,8 +30,8 @@ def run(tmp_path):
     return begin_run(tmp_path, "prod")
 
 
-def exit_code(run, **changes):
-    return judge_run(run, load_catalogue(), None, replace(HEALTHY, **changes), Request(filters=("-k",))).exit_code
+def judged(run, **changes):
+    return judge_run(run, load_catalogue(), None, replace(HEALTHY, **changes), Request(filters=("-k",)))
 
 
 @pytest.mark.parametrize(
@@ -42,10 +46,24 @@ def exit_code(run, **changes):
     ],
 )
 def test_a_run_passes_only_if_nothing_went_wrong_beside_its_checks(run, changes, expected):
-    assert exit_code(run, **changes) == expected
+    assert judged(run, **changes).exit_code == expected
 
 
 def test_a_run_that_was_stopped_does_not_pass(run):
     stop_disruptions(run, "a write was lost")
 
-    assert exit_code(run) == 11
+    assert judged(run).exit_code == 11
+
+
+def test_a_repeated_check_says_what_it_found_before(run):
+    ChangeLog(run).add_discarded(DiscardedResult(MUST, "no route", ("a node joined",)))
+
+    remarks = judged(run).gate.results.row(MUST).remarks
+
+    assert list(remarks) == ["observed again, because the clusters changed (a node joined); before: no route"]
+
+
+def test_a_failed_run_lists_the_flows_that_policy_allows_and_probes_lose(tmp_path):
+    compliance = judge_in_process(RECORDINGS["cases/advice/node-unplugged"], tmp_path).compliance
+
+    assert "policy allows it" in compliance.contradictions[0].control
