@@ -121,4 +121,4 @@ def test_headline_says_why_the_run_was_stopped(run):
     met = RequirementResult(load_catalogue().get("DB-SURV-001"), Outcome.MET, "")
     gate = Gate(RunResults((met,)), "must", GateScope(), (), date.min)
     report = Report(run, "prod", None, gate, exit_code=1, stopped="a write was lost")
-    assert report.headline == "FAILED: stopped because a write was lost; 1 of 1 requirement met"
+    assert report.headline == "FAILED: stopped because a write was lost; 1 of 1 requirements met"
