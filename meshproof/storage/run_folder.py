@@ -18,6 +18,8 @@ MIN_FREE_BYTES = 5_000_000
 ENVIRONMENT = "environment"
 """The provider's directory in a run folder. Only logs remain in it after teardown."""
 
+_RUN_ID = re.compile(r"[0-9]{8}T[0-9]{6}Z-([\w.-]+)-[0-9a-f]{6}")
+
 
 @dataclass(frozen=True)
 class Run:
@@ -109,10 +111,25 @@ def hand_back_run(folder: Path) -> None:
     hand_back([*(path for path in folder.rglob("*") if not (state and path.is_relative_to(state))), folder])
 
 
+def environment_of(name: str) -> str | None:
+    """Return the environment in a run's id; None if `name` is not the id of a run."""
+    if not (match := _RUN_ID.fullmatch(name)):
+        return None
+    try:
+        start_of(name)
+    except ValueError:
+        return None
+    return match[1]
+
+
+def start_of(run_id: str) -> datetime:
+    """Return the second in which a run started."""
+    return datetime.fromisoformat(run_id.partition("-")[0])
+
+
 def list_runs(reports: Path, environment: str) -> list[Path]:
     """Return the folders that `begin_run` created for an environment, newest first."""
-    pattern = re.compile(rf"\d{{8}}T\d{{6}}Z-{re.escape(environment)}-[0-9a-f]{{6}}")
-    folders = [path for path in reports.glob("*") if pattern.fullmatch(path.name) and not path.is_symlink()]
+    folders = [path for path in reports.glob("*") if environment_of(path.name) == environment and not path.is_symlink()]
     return sorted(folders, key=lambda path: (path.name.partition("-")[0], path.stat().st_mtime_ns), reverse=True)
 
 
