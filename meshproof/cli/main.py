@@ -43,6 +43,7 @@ COMMANDS = {
     },
     "Automate": {
         "nightly": "Run, then sign and publish the results.",
+        "history": "List the nights of an environment, and the missing ones.",
         "diff": "Show what changed between two runs.",
         "verify-report": "Check the checksums and the signature of a run.",
     },

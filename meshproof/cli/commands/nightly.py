@@ -3,7 +3,6 @@
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -18,14 +17,14 @@ from meshproof.provision.extras import require_extra
 from meshproof.provision.provider import resolve_environment
 from meshproof.reporting.allure.page import build_allure
 from meshproof.reporting.errors import ReportError
+from meshproof.reporting.history.store import RECORD, History, is_running
 from meshproof.reporting.integrity import CHECKSUMS, SIGNATURE, UPLOAD, sign_checksums
-from meshproof.reporting.loader import COMPLIANCE_JSON, FinishedRun, load_run
+from meshproof.reporting.loader import FinishedRun, load_run
 from meshproof.reporting.metrics import push_metrics
-from meshproof.reporting.s3 import upload_run
+from meshproof.reporting.s3 import download_history, upload_history, upload_run
 from meshproof.storage.files import write_text
 from meshproof.storage.run_folder import has_environment_state, list_runs
 
-_MAX_RUN_S = 24 * 3600
 _PATH = click.Path(path_type=Path, readable=False)
 _option = partial(click.option, show_envvar=True)
 
@@ -33,12 +32,12 @@ _option = partial(click.option, show_envvar=True)
 @click.command(context_settings=PASS_THROUGH)
 @click.argument("file")
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="[RUN_OPTION]...")
-@_option("--reports", type=_PATH, default="reports", help="Where to write reports. Keep it between jobs, for drift.")
+@_option("--reports", type=_PATH, default="reports", help="Where to write reports. Keep it between jobs.")
 @_option("--allure", is_flag=True, envvar="MESHPROOF_ALLURE", help="Build the Allure report. Needs Node.js and npm.")
 @_option("--signing-key", type=_PATH, envvar="MESHPROOF_SIGNING_KEY", help="Sign the run with this SSH key.")
-@_option("--s3", metavar="URL", envvar="MESHPROOF_S3", help="Upload the run to s3://BUCKET/PREFIX.")
+@_option("--s3", metavar="URL", envvar="MESHPROOF_S3", help="Keep runs and history in s3://BUCKET/PREFIX.")
 @_option("--pushgateway", metavar="URL", envvar="MESHPROOF_PUSHGATEWAY", help="Push the metrics to this Pushgateway.")
-@_option("--retain", type=click.IntRange(1), metavar="N", help="Keep the last N runs, and any not yet uploaded.")
+@_option("--retain", type=click.IntRange(1), metavar="N", help="Keep the last N runs, the baseline and the history.")
 def nightly(file: str, arguments: tuple[str, ...], reports: Path, retain: int | None, **targets: Any) -> int:
     """Verify the environment as `run` does, then sign and publish the results, even if the gate fails.
 
@@ -48,11 +47,28 @@ def nightly(file: str, arguments: tuple[str, ...], reports: Path, retain: int | 
     if (latest := reports / "latest").is_symlink() and not _attempt(latest.unlink):
         return ProvisionError.exit_code
     environment = resolve_environment(file).name
+    history, s3 = History(reports, environment), targets["s3"]
+    in_bucket = _download(history, s3) if s3 else None
     earlier = list_runs(reports, environment)
     code = _run(pytest_command({"env": file, "reports": str(reports)}, arguments))
     created = [folder for folder in list_runs(reports, environment) if folder not in earlier]
-    published = bool(created) and _attempt(lambda: _publish(load_run(created[0]), retain, **targets))
+    if len(created) == 1:  # a run that was killed has left no record
+        _attempt(partial(history.preserve, created[0]))
+    published = bool(created) and _attempt(lambda: _publish(load_run(created[0]), history, retain, **targets))
+    if in_bucket is not None:  # the next job repeats this, so a failure does not change the exit code
+        others = history.ids(RECORD) - in_bucket - {folder.name for folder in created[:1] if published}
+        _attempt(partial(upload_history, history, s3, others))
     return code or (0 if published else ProvisionError.exit_code)
+
+
+def _download(history: History, url: str) -> set[str] | None:
+    """Complete the history from the bucket, and return the ids of the runs there; None if it cannot be read."""
+    try:
+        require_extra("aws")
+        return download_history(history, url)
+    except (ReportError, ProvisionError) as error:  # a role may have only s3:PutObject
+        click.echo(error, err=True)
+        return None
 
 
 def _run(command: list[str]) -> int:
@@ -68,6 +84,7 @@ def _run(command: list[str]) -> int:
 
 def _publish(
     run: FinishedRun,
+    history: History,
     retain: int | None,
     allure: bool,
     signing_key: Path | None,
@@ -81,21 +98,23 @@ def _publish(
         _attempt(lambda: click.echo(f"Allure report: {build_allure(run)}"))
     succeeded = [
         not signing_key or _attempt(partial(_sign, run.folder, signing_key)),
-        not s3 or _attempt(partial(_upload, run.folder, s3)),
+        not s3 or _attempt(partial(_upload, run.folder, history, s3)),
         not pushgateway or _attempt(partial(push_metrics, run, pushgateway)),
     ]
     if not all(succeeded):
         raise ReportError(f"publishing failed; the results are in {run.folder}, and no earlier run was deleted")
-    needed = (run.folder.name, run.compliance.drift and run.compliance.drift.baseline)
+    baseline = history.baseline()
+    needed = (run.folder.name, run.compliance.drift and run.compliance.drift.baseline, baseline and baseline.id)
     expired = [folder for folder in runs[retain:] if retain and folder.name not in needed and not _in_use(folder)]
     for folder in runs:
         # A job that was killed before it could publish has left no note, and neither has version 0.3.0.
         is_due = _awaits_upload(folder, default=bool(s3) and folder in expired and (folder / CHECKSUMS).exists())
         if is_due and not (folder / GITIGNORE).exists():  # 0.3.0 stored outside.command, and payload in captures
             click.echo(f"kept, because a run of 0.3.0 can hold secrets; upload or delete it: {folder}", err=True)
-        elif is_due and not (s3 and _attempt(partial(_upload, folder, s3))):
+        elif is_due and not (s3 and _attempt(partial(_upload, folder, history, s3))):
             click.echo(f"kept, because it is not uploaded: {folder}", err=True)
         elif folder in expired:
+            history.preserve(folder)
             shutil.rmtree(folder)
 
 
@@ -112,17 +131,18 @@ def _sign(folder: Path, key: Path) -> None:
     click.echo(f"signed: {folder / SIGNATURE}")
 
 
-def _upload(folder: Path, url: str) -> None:
+def _upload(folder: Path, history: History, url: str) -> None:
     require_extra("aws")
     copy = upload_run(folder.resolve(), url)
+    history.preserve(folder)
+    upload_history(history, url, [folder.name])
     write_text(folder / UPLOAD, f"{copy}\n")
     click.echo(f"uploaded: {copy}")
 
 
 def _in_use(folder: Path) -> bool:
     """Return whether the run may still be in progress, or its environment may still be up."""
-    running = not (folder / COMPLIANCE_JSON).exists() and time.time() - folder.stat().st_mtime < _MAX_RUN_S
-    return running or has_environment_state(folder)
+    return is_running(folder) or has_environment_state(folder)
 
 
 def _attempt(step: Callable[[], object]) -> bool:

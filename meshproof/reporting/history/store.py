@@ -99,10 +99,18 @@ class History:
         """Return whether a name is that of a `RECORD` or a `COPY` of this environment. Such a name is never a path."""
         return name.endswith(suffix) and environment_of(name.removesuffix(suffix)) == self.environment
 
+    def files_of(self, run_id: str) -> list[Path]:
+        """Return a run's copy of the configuration, if it is kept, and then its record; [] if that is unreadable."""
+        paths = (self.directory / f"{run_id}{suffix}" for suffix in (COPY, RECORD))
+        return [path for path in paths if path.is_file()] if self._read_record(run_id) else []
+
     def write(self, files: Mapping[str, bytes]) -> None:
         """Write files of the history, by name and in this order. Raises OSError."""
+        is_first = not self.reports.exists()
         for directory in (self.directory.parent, self.directory):
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if is_first:  # as `begin_run` would have done
+            ignore_in_git(self.reports)
         ignore_in_git(self.directory)  # not its parent, which the user may have made for files of their own
         hand_back([self.directory.parent, self.directory])
         write_files({self.directory / name: content for name, content in files.items()})
