@@ -11,7 +11,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata: {name: runner, namespace: meshproof-nightly}
 ---
-# Reports, the baseline for drift, and the rollback journal.
+# Reports, the history with its baseline, and the rollback journal.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: data, namespace: meshproof-nightly}

@@ -47,6 +47,14 @@ jobs:
           key: meshproof-prod-${{ github.run_id }}-${{ github.run_attempt }}
           restore-keys: meshproof-prod-
 
+      - name: Restore the history and its baseline
+        id: history
+        uses: actions/cache/restore@v4
+        with:
+          path: reports/history
+          key: history-meshproof-prod-${{ github.run_id }}-${{ github.run_attempt }}
+          restore-keys: history-meshproof-prod-
+
       - name: Verify
         env:
           KUBECONFIG_DATA: ${{ secrets.MESHPROOF_KUBECONFIG }}
@@ -72,6 +80,14 @@ jobs:
           # The job fails if one of these questions is not fully tested. The file from `init` allows all four.
           # Add ports if `meshproof doctor` shows that your access allows it, and survival if the job may inject outages.
           exec meshproof nightly prod.yaml --retain 14 --require-answers=routes,pods,mtu,dns
+
+      # A step of its own, because actions/cache saves only after a job that succeeds.
+      - name: Save the history
+        if: always() && steps.history.outcome == 'success'
+        uses: actions/cache/save@v4
+        with:
+          path: reports/history
+          key: history-meshproof-prod-${{ github.run_id }}-${{ github.run_attempt }}
 
       - name: Summarize
         id: summary

@@ -9,10 +9,10 @@ meshproof:
   variables:
     GIT_SUBMODULE_STRATEGY: normal
     MESHPROOF_ALLURE: "true"
-  cache: # earlier runs, for drift and Allure's history
+  cache: # the history with its baseline, and earlier runs
     key: meshproof-prod
-    paths: ["reports/2*"]
-    when: always
+    paths: [reports/history, "reports/2*"]
+    when: always # also after a failed night
   before_script:
     # For Allure. Debian's Node.js is too old.
     - curl -fsSL https://nodejs.org/dist/v26.15.1/node-v26.15.1-linux-x64.tar.xz | tar -xJ -C /usr/local --strip-components=1

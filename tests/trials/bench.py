@@ -114,6 +114,8 @@ METRICS = {
     "polling_logins": "SQL logins in 15 s of waiting for an under-replicated database",
     "polling_scrapes": "scrapes of the metrics of its nine nodes in that time",
     "polling_health_requests": "requests to their health endpoints",
+    "history_s": "recording a run, and three searches through a history of 1,000 failed nights",
+    "history_ratio": "that time divided by the time to read those records once, as plain JSON",
     "scan_s": "the agent's scan of all TCP ports",
     "scan_cpu_s": "its CPU time",
     "scan_syns": "its SYNs: one for each port, and the controls",
@@ -297,6 +299,10 @@ class Bench:
         timing = run_command(sys.executable, "-m", "tests.unit.probes.database.cockroachdb.busy_cluster")
         yield json.loads(timing.output.splitlines()[-1])
 
+    def history(self) -> Measurements:
+        """Measure what a long history adds to a run."""
+        yield json.loads(run_command(sys.executable, "-m", "tests.trials.bench_history").output.splitlines()[-1])
+
     def scan(self) -> Measurements:
         """Scan all ports of a network namespace with the agent and with nmap, in turns. Raises BenchError."""
         if not shutil.which("nmap"):
@@ -326,6 +332,7 @@ BENCHMARKS: dict[str, Callable[[Bench], Measurements]] = {
     "tenants": Bench.tenants,
     "policy": Bench.policy,
     "database": Bench.database,
+    "history": Bench.history,
     "scan": Bench.scan,
     "kubeadm": Bench.kubeadm,
 }

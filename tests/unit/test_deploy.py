@@ -10,6 +10,7 @@ import pytest
 import yaml
 
 from meshproof.cli.main import main
+from meshproof.reporting.history.store import HISTORY
 from meshproof.reporting.metrics import HELP
 from tests.conda import path_with
 from tests.paths import ROOT
@@ -19,6 +20,20 @@ from tests.paths import ROOT
 def test_workflow_passes_actionlint():
     path = path_with("actionlint", "1.7.12")
     subprocess.run(["actionlint", ROOT / "examples/deploy/github-actions.yaml"], env={"PATH": path}, check=True)
+
+
+def test_templates_keep_the_history_after_a_failed_night():
+    folder, history = ROOT / "examples/deploy", f"reports/{HISTORY}"
+    cache = yaml.safe_load((folder / "gitlab-ci.yaml").read_text())["meshproof"]["cache"]
+    assert (history in cache["paths"], cache["when"]) == (True, "always")
+
+    steps = yaml.safe_load((folder / "github-actions.yaml").read_text())["jobs"]["verify"]["steps"]
+    restore, verify, save = (
+        step for step in steps if step.get("with", {}).get("path") == history or step.get("name") == "Verify"
+    )
+    assert (restore["uses"].split("@")[0], verify["name"]) == ("actions/cache/restore", "Verify")
+    assert (save["uses"].split("@")[0], save["if"].split()[0]) == ("actions/cache/save", "always()")
+    assert save["with"]["key"].startswith(restore["with"]["restore-keys"])
 
 
 def test_build_context_has_every_source_of_the_wheel():

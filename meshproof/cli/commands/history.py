@@ -5,7 +5,7 @@ import shutil
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, time
 from itertools import islice, takewhile
 from pathlib import Path
 
@@ -32,8 +32,8 @@ _MIN_NOTE = 40
 @click.command()
 @click.argument("environment", required=False, metavar="[FILE|ENVIRONMENT]")
 @click.option("--reports", type=click.Path(path_type=Path), default="reports", help="Where the runs wrote reports.")
-@click.option("--since", type=_DAY, metavar="YYYY-MM-DD", help="List the nights from this one.")
-@click.option("--until", type=_DAY, metavar="YYYY-MM-DD", help="List the nights up to this one.")
+@click.option("--since", type=_DAY, metavar="YYYY-MM-DD", help="List the runs from this day, in UTC.")
+@click.option("--until", type=_DAY, metavar="YYYY-MM-DD", help="List the runs up to this day.")
 @click.option("--last", type=click.IntRange(1), metavar="N", help=f"List N runs; {_DEFAULT_RUNS} without --since.")
 @click.option("--every", type=click.IntRange(1, 366), metavar="DAYS", help="Expect a run so often; inferred if unset.")
 @json_option
@@ -58,7 +58,7 @@ def history(
     limit = last or (None if since else _DEFAULT_RUNS)
     nights = list(store.nights())
     schedule = Schedule.of(_schedule_sample(nights, first_day, last_day, limit), every)
-    period = [night for night in nights if first_day <= schedule.night_of(night.start) <= last_day]
+    period = [night for night in nights if first_day <= night.start.date() <= last_day]
     shown = period[:limit][::-1]
     if len(shown) < len(period):
         first_day = schedule.night_of(shown[0].start)
@@ -109,23 +109,24 @@ def _as_data(night: Night, schedule: Schedule) -> dict[str, object]:
 
 def _table(nights: Sequence[Night], gaps: Sequence[Gap], schedule: Schedule) -> Iterator[str]:
     questions = list(dict.fromkeys(entry.question for night in nights for entry in night.answers))
-    rows: list[tuple[date, list[str], str]] = []
+    rows: list[tuple[datetime, list[str], str]] = []
     for night in nights:
-        day, answers = schedule.night_of(night.start), {entry.question: entry.answer for entry in night.answers}
-        cells = [str(day), f"{night.start.astimezone(UTC):%H:%M}", _RESULTS.get(night.result, night.result)]
+        answers = {entry.question: entry.answer for entry in night.answers}
+        cells = [f"{night.start:%Y-%m-%d %H:%M}", _RESULTS.get(night.result, night.result)]
         cells += (_ANSWERS[answers[question]] if question in answers else "" for question in questions)
-        rows.append((day, [*cells, str(night.change_count) if night.compared_with else ""], _note(night)))
+        rows.append((night.start, [*cells, str(night.change_count) if night.compared_with else ""], _note(night)))
     for gap in gaps:
         note = f"{pluralize(gap.count, 'night')}, to {gap.last}" if gap.count > 1 else ""
-        rows.append((gap.first, [str(gap.first), "", "MISSING", *("" for _ in questions), ""], note))
+        due = datetime.combine(gap.first, time(schedule.hour), UTC)
+        rows.append((due, [str(gap.first), "MISSING", *("" for _ in questions), ""], note))
     if not rows:
         return
-    header = ["Night", "UTC", "Result", *questions, "Changes"]
+    header = ["Start (UTC)", "Result", *questions, "Changes"]
     table = [(header, "Note"), *((cells, note) for _, cells, note in sorted(rows, key=lambda row: row[0]))]
     widths = [max(map(len, column)) for column in zip(*(cells for cells, _ in table), strict=True)]
     columns = shutil.get_terminal_size().columns if sys.stdout.isatty() else sys.maxsize
     for cells, note in table:
-        start = "  ".join(map(str.ljust, cells, widths))
+        start = "  ".join(map(str.ljust, cells, widths, strict=True))
         room = max(columns - len(start) - 2, _MIN_NOTE)
         text = note if len(note) <= room else f"{note[: room - 1]}…"
         yield f"{start}  {text}".rstrip()

@@ -8,6 +8,7 @@ import sys
 import yaml
 
 from meshproof.lab.database.certificates import database_access
+from meshproof.reporting.history.store import RECORD, History
 from meshproof.reporting.loader import load_run
 from tests.paths import ROOT
 
@@ -55,6 +56,8 @@ def test_unchanged_mesh_has_no_drift(lab, meshproof, tmp_path):
     first, second = load_run(tmp_path / "meshproof-run"), load_run(tmp_path / "reports/latest")
     assert f"No drift since {first.compliance.run.id}." in (tmp_path / "summary").read_text()
     assert (tmp_path / "output").read_text() == f"folder={second.folder}\n"
+    nights = History(tmp_path / "reports", second.compliance.environment.name).ids(RECORD)
+    assert nights == {first.compliance.run.id, second.compliance.run.id}
     for family in ("forwarding", "inventory", "mtu"):  # the probe pods differ
         assert len({(run.folder / f"facts/{family}.json").read_text() for run in (first, second)}) == 2
     for run in (first, second):
