@@ -3,7 +3,7 @@
 The identities of the clusters and of the run's user, for the header of the reports, are read at the same time.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import cache, partial
 from http import HTTPStatus
 from typing import assert_never
@@ -16,8 +16,10 @@ from meshproof.kube.mounted_secrets import required_secrets
 from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.logs import ignore_errors
 from meshproof.model.cni import CALICO, CILIUM, Cni
+from meshproof.model.facts import Policies
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
 from meshproof.model.plan import CLIENT, DATABASE
+from meshproof.probes.observers.objects import object_rules
 from meshproof.probes.observers.observer import families
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
@@ -66,7 +68,7 @@ def roles(
         for name, family in sorted(families().items())
         if scope.has(*family.needs) and (rules := tuple(family.rbac(scope)))
     )
-    return (*run_roles(scope), *of_observers)
+    return (*run_roles(scope), *of_observers, FeatureRole("observe-objects", tuple(object_rules(scope))))
 
 
 def database_names(fleet: Fleet, cluster: Cluster) -> DatabaseNames:
@@ -84,8 +86,10 @@ def database_names(fleet: Fleet, cluster: Cluster) -> DatabaseNames:
     return DatabaseNames(stateful_sets, tuple(pod["metadata"]["name"] for pod in pods), required_secrets(pods))
 
 
-def check(clusters: Clusters) -> None:
+def check(clusters: Clusters, policies: Callable[[], Policies] | None = None) -> None:
     """Verify that every reachable cluster grants the required permissions, and that test pods are safe to create.
+
+    `policies` waits for a reading of the policies that is already in progress.
 
     Raises:
         MissingPermissions: lists the missing permissions and the remedy for each cluster.
@@ -103,14 +107,14 @@ def check(clusters: Clusters) -> None:
     results = clusters.each_reachable(lambda cluster: check_namespaces(clusters, cluster))
     if conflicts := [str(error) for _, error in results if error]:
         raise ProbeError("\n".join(conflicts))
-    require_probe_traffic(clusters)
+    require_probe_traffic(clusters, policies)
 
 
-def require_probe_traffic(clusters: Clusters) -> None:
+def require_probe_traffic(clusters: Clusters, policies: Callable[[], Policies] | None = None) -> None:
     """Raise ProbeError, with each policy and its remedy, if denied probes would make a healthy mesh appear broken."""
     if Capability.PROBE_PODS not in clusters.fleet.effective_capabilities:
         return
-    traffic = ProbeTraffic(clusters.fleet, read_policies(clusters))
+    traffic = ProbeTraffic(clusters.fleet, policies() if policies else read_policies(clusters))
     problems: list[str] = []
     for region in clusters.regions:
         command = grant_command(region, "FILE")

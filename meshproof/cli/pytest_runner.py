@@ -35,6 +35,7 @@ def _click_option(name: str, **overrides: Any) -> click.Option:
 REPORT_OPTIONS = (
     *map(_click_option, ("--requirement", "--require-answers", "--rerun-failed", "--region", "--node", "--gate")),
     _click_option("--reports", default="reports"),
+    _click_option("--baseline"),
     click.Option(["-v", "--verbose"], is_flag=True, help="Show pytest's output, with every check and failure."),
 )
 OUTAGE_OPTIONS = tuple(map(_click_option, ("--outages", "--outage", "--accept-quorum-loss")))

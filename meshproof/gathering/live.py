@@ -14,6 +14,7 @@ from pathlib import Path
 
 from meshproof.analysis.reachability.partition import NodePaths, find_dead_paths
 from meshproof.gathering import database_readiness
+from meshproof.gathering.configuration import read_permitted_policies, store_configuration
 from meshproof.gathering.firewall import resolve_probe_traffic
 from meshproof.gathering.leftovers import DROP_ATTEMPTS, drop_leftover_databases, leftover_databases, leftover_objects
 from meshproof.gathering.monitor import ChangeMonitor
@@ -27,11 +28,12 @@ from meshproof.gathering.unreachable import ClusterWatch, find_unreachable, resp
 from meshproof.kube.errors import ClusterUnreachable, ProbeError
 from meshproof.kube.objects import is_ready
 from meshproof.logs import ignore_errors, log
-from meshproof.model.bugs import is_bug, report_bug
+from meshproof.model.bugs import contain_errors, is_bug, report_bug
 from meshproof.model.changes import Dependency
 from meshproof.model.database_condition import DatabaseCondition
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import CloudNetworks, PodSample, Policies, ReachabilityMatrix
+from meshproof.model.facts.objects import Objects
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.network_use import NetworkUse
@@ -75,7 +77,12 @@ NODE_POLL_INTERVAL = timedelta(milliseconds=100)
 
 
 class LiveSource:
-    """A source of facts from running clusters and probe pods. `outage_time` is added to the pods' lifetime."""
+    """A source of facts from running clusters and probe pods. `outage_time` is added to the pods' lifetime.
+
+    Attributes:
+        baseline: the configuration with which this run's is compared.
+        attached: the fleet, from the time that its clusters were identified, even if the setup then failed.
+    """
 
     live = True
 
@@ -93,6 +100,8 @@ class LiveSource:
         self.title = f"{environment.name} (provider {environment.provider.kind}, profile {environment.profile})"
         self.first_database_pods: list[PodSample] = []
         self.announce: Callable[[str], None] = partial(log.warning, "%s")
+        self.baseline: Objects | None = None
+        self.attached: Fleet | None = None
         self._config = environment
         self._keep = keep
         self._closed = False
@@ -146,7 +155,15 @@ class LiveSource:
             ready.add_done_callback(lambda _: monitor.start())  # the start of an environment is no change
             ready.add_done_callback(lambda _: self._watch_clusters(run, fleet))
             identities = executor.submit(preflight.identify_clusters, self.clusters(run, fleet))
-            self._deploy_probes(run, fleet, progress, executor, environment_ready=ready)
+            policies = executor.submit(read_permitted_policies, self.clusters(run, fleet))
+            stored = executor.submit(self._store_configuration, run, fleet, policies, ready)
+            try:
+                self._deploy_probes(run, fleet, progress, executor, ready, policies)
+            except ProvisionError:  # an edit may be why, so the report needs the changes
+                if fleet.provider == "attach":
+                    stored.result()
+                    self.attached = replace(fleet, identities=identities.result())
+                raise
             self._undo.append(partial(self._drop_databases, run, fleet))
             progress.stage("routes and sessions")
             ready.result()
@@ -155,9 +172,18 @@ class LiveSource:
             if misses_workloads(clusters, self.probe_set(run)):
                 self._replace_probes(run, fleet, redeploy=True)
             self._open_idle_connections(run, fleet, self.probe_set(run))
-            return replace(fleet, identities=identities.result())
+            stored.result()
+            self.attached = replace(fleet, identities=identities.result())
+            return self.attached
         finally:
             executor.shutdown(wait=False, cancel_futures=True)  # do not block Ctrl-C on readiness
+
+    def _store_configuration(self, run: Run, fleet: Fleet, policies: Future[Policies], ready: Future[None]) -> None:
+        if fleet.provider != "attach" and ready.exception():  # any other provider may still be creating the objects
+            return
+        with contain_errors("storing the configuration"):
+            clusters = self.clusters(run, fleet)
+            store_configuration(run, clusters, self._config, policies.result, self.baseline, self.announce)
 
     def _provider_of_reachable(self, run: Run) -> Provider | AttachProvider:
         """Return the environment's provider. For attached clusters, give up on the unreachable ones and exclude them.
@@ -411,12 +437,18 @@ class LiveSource:
             self._leftovers.append(f"another run's outage (in {', '.join(regions)}); run `meshproof heal FILE`")
 
     def _deploy_probes(
-        self, run: Run, fleet: Fleet, progress: Progress, executor: Executor, environment_ready: Future[None]
+        self,
+        run: Run,
+        fleet: Fleet,
+        progress: Progress,
+        executor: Executor,
+        environment_ready: Future[None],
+        policies: Future[Policies],
     ) -> None:
         try:
             clusters, ttl = self.clusters(run, fleet), POD_TTL + self._outage_time(fleet)
             progress.stage("RBAC permissions")
-            preflight.check(clusters)
+            preflight.check(clusters, policies.result)
             if fleet.provider == "attach":  # any other provider may still be starting the pods
                 for line in describe_down(clusters):
                     self.announce(line)

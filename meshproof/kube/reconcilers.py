@@ -29,6 +29,30 @@ _SUSPEND = {
     "helm-controller": "flux suspend helmrelease NAME",
 }
 
+_DEPLOYERS = {
+    "argocd-controller": "Argo CD",
+    "kustomize-controller": "Flux",
+    "helm-controller": "Flux",
+    "configsync.gke.io": "Config Sync",
+}
+_HELM_RELEASE = "meta.helm.sh/release-name"
+_K3S_MANIFEST = "objectset.rio.cattle.io/owner-name"
+
+
+def deployer_of(item: KubeObject) -> str:
+    """Return the GitOps tool, Helm release or add-on manager that would apply an object again; or ""."""
+    metadata = item["metadata"]
+    markers = (metadata.get("labels") or {}) | (metadata.get("annotations") or {})
+    managers = [entry.get("manager") for entry in metadata.get("managedFields") or ()]
+    managers += (manager for key, manager in _MARKERS.items() if key in markers)
+    if tool := next((tool for manager, tool in _DEPLOYERS.items() if manager in managers), ""):
+        return tool
+    if _HELM_RELEASE in markers:
+        return f"the Helm release {markers[_HELM_RELEASE]}"
+    if _K3S_MANIFEST in markers:
+        return f"the k3s manifest {markers[_K3S_MANIFEST]}"
+    return "the add-on manager" if markers.get("addonmanager.kubernetes.io/mode") == "Reconcile" else ""
+
 
 def require_no_reconciler(
     subject: str, workload: KubeObject, *, suspended: Collection[str], operator_paused: bool

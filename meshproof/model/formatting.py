@@ -3,6 +3,7 @@
 import re
 from collections import defaultdict
 from collections.abc import Collection, Container, Hashable, Iterable
+from datetime import UTC, datetime
 from functools import cache
 
 from meshproof.model.plan import Plan
@@ -142,3 +143,14 @@ def escape_controls(text: str, backslash: str = "\\") -> str:
 def on_one_line(text: str) -> str:
     """Join the lines of a text with semicolons, because a verdict keeps only the first line of an error."""
     return "; ".join(" ".join(line.split()) for line in text.splitlines())
+
+
+def format_day(time: datetime) -> str:
+    """Format the day of a time in UTC: "7 January"."""
+    utc = time.astimezone(UTC)
+    return f"{utc.day} {utc:%B}"
+
+
+def format_time(time: datetime) -> str:
+    """Format a time: "7 January at 16:31 UTC"."""
+    return f"{format_day(time)} at {time.astimezone(UTC):%H:%M} UTC"

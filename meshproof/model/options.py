@@ -43,6 +43,7 @@ OPTIONS = {
     ),
     "--replay": Option("Evaluate the facts that --record saved. No environment is needed.", Takes.DIRECTORY, "DIR"),
     "--record": Option("Save the facts here, for a replay.", Takes.DIRECTORY, "DIR"),
+    "--baseline": Option("Compare with this run or recording, not with the last pass.", Takes.DIRECTORY, "DIR"),
     "--requirement": Option(
         "Check only this requirement (NET-ADDR-005) or area (NET-ADDR).", Takes.REPEATED_VALUE, "ID|AREA"
     ),

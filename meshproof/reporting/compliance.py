@@ -16,8 +16,7 @@ from meshproof.judge.diagnosis.root_cause import LocatedFinding, RootCause
 from meshproof.judge.gate import Gate
 from meshproof.judge.judgement import Judgement
 from meshproof.judge.results import CheckResult, RequirementResult
-from meshproof.kube.redaction import MASK, redact
-from meshproof.model.advice import Command, Fix, Kubectl, NextCheck
+from meshproof.model.advice import Fix, NextCheck
 from meshproof.model.catalogue import FILE, Requirement
 from meshproof.model.facts import (
     Components,
@@ -34,7 +33,6 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.trace import TRACES, Traces
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
-from meshproof.model.formatting import escape_controls
 from meshproof.model.setup import Correction
 from meshproof.model.subjects import Location
 from meshproof.model.verdict import Finding, Outcome, Setting, conclude, count_verdicts
@@ -46,6 +44,7 @@ from meshproof.reporting.confirm import (
     confirm_command,
     fix_script,
     format_command,
+    has_credential,
     list_pods_command,
     regions_of,
     show_setting_command,
@@ -188,8 +187,7 @@ class Report:
 
 def build_compliance(report: Report) -> Compliance:
     """Return the content of compliance.json, with credentials redacted and format characters escaped."""
-    document = redact(Compliance.model_validate(_data(report)).model_dump_json())
-    return Compliance.model_validate_json(escape_controls(document, backslash="\\\\"))
+    return Compliance.model_validate(_data(report)).sanitized()
 
 
 def _data(report: Report) -> dict[str, Any]:
@@ -501,17 +499,9 @@ def _script_data(fixes: Sequence[Fix], fleet: Fleet, inventory: Inventory) -> di
     The result is {} if a fix has no commands, or a command contains a credential.
     """
     commands = [command for fix in fixes for command in fix.commands]
-    if not all(fix.commands for fix in fixes) or any(map(_has_credential, commands)):
+    if not all(fix.commands for fix in fixes) or any(map(has_credential, commands)):
         return {}
     regions = {region for command in commands for region in regions_of(command)}
     identities = (identity for identity in fleet.identities if identity.region in regions)
     clusters = [f"{cluster.region} ({cluster.server})" if cluster.server else cluster.region for cluster in identities]
     return {"apply": fix_script(commands, fleet, inventory), "clusters": clusters}
-
-
-def _has_credential(command: Command) -> bool:
-    """Return whether a command contains a credential.
-
-    Reports mask credentials, so the command as shown would write the mask in place of the real value.
-    """
-    return isinstance(command, Kubectl) and any(MASK in redact(text) for text in (*command.arguments, command.stdin))

@@ -6,6 +6,7 @@ from contextlib import suppress
 
 from meshproof.analysis.routing.expected import is_reflector
 from meshproof.analysis.underlay.nodes import CONTROL_PLANE
+from meshproof.kube.redaction import MASK, redact
 from meshproof.model.advice import CiliumUpgrade, Command, Kubectl, MeshConnect, Precondition, RunCronJob
 from meshproof.model.cni import CILIUM
 from meshproof.model.facts import Inventory, Node, Pod
@@ -85,6 +86,14 @@ def fix_script(commands: Iterable[Command], fleet: Fleet, inventory: Inventory) 
     for command in sorted(distinct, key=lambda command: not isinstance(command, Precondition)):
         lines += _script_lines(command, fleet, inventory)
     return "\n".join([*lines, ")"])
+
+
+def has_credential(command: Command) -> bool:
+    """Return whether a command contains a credential.
+
+    Reports mask credentials, so the command as shown would write the mask in place of the real value.
+    """
+    return isinstance(command, Kubectl) and any(MASK in redact(text) for text in (*command.arguments, command.stdin))
 
 
 def regions_of(command: Command) -> list[str]:

@@ -1,36 +1,52 @@
-"""Compare run folders, and choose the baseline of a new run (docs/reference/drift.md)."""
+"""Add to a run's results what has changed since its baseline, and what the history says (docs/reference/drift.md)."""
 
 from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
 
-from meshproof.analysis.drift.compare import DECIDED, FAMILIES, Snapshot, compare
+from meshproof.analysis.drift.compare import FAMILIES, compare
 from meshproof.analysis.drift.model import Category, Drift
-from meshproof.judge.gate import EXIT_MET, EXIT_UNDECIDED, EXIT_VIOLATED
+from meshproof.analysis.drift.objects import compare_objects, not_compared, recent_changes
+from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import Outcome
-from meshproof.reporting.errors import ReportError
-from meshproof.reporting.loader import COMPLIANCE_JSON, FinishedRun, load_run
-from meshproof.reporting.model import Compliance
+from meshproof.reporting.baseline import Comparable
+from meshproof.reporting.edits import edits_of, with_advice_after
+from meshproof.reporting.history import History
+from meshproof.reporting.loader import FinishedRun
+from meshproof.reporting.model import Compliance, GameDayEntry
 from meshproof.storage.facts import facts_file
-from meshproof.storage.run_folder import list_runs
 
-MAX_CANDIDATES = 50
+MAX_RECENT = 20
+"""The edits that a run without a baseline lists."""
 
 
-def compare_runs(before: FinishedRun, after: FinishedRun) -> Drift:
-    """Return the changes from one run to another."""
-    old, new = _snapshot(before), _snapshot(after)
-    # Not checking a requirement is no change.
-    rows = after.compliance.requirements
+def compare_runs(before: Comparable, after: FinishedRun, fleet: Fleet | None = None) -> Drift:
+    """Return the changes from one run to another. `fleet` is for the undo, if the later run's setup has failed."""
+    current = Comparable.of(after)
+    drift = _compare_results(before, current, after.compliance) if after.compliance.has_results else Drift(before.id)
+    drift = replace(drift, baseline_start=before.start)
+    if before.objects is None or current.objects is None:
+        return drift
+    edits = edits_of(compare_objects(before.objects, current.objects), current.objects, after, fleet)
+    return replace(drift, edits=edits, objects_not_compared=tuple(not_compared(before.objects, current.objects)))
+
+
+def _compare_results(before: Comparable, after: Comparable, compliance: Compliance) -> Drift:
+    old, new = before.snapshot, after.snapshot
+    # Not checking a requirement is no change, and neither is the end of a game day.
+    is_after_game_day = before.has_outages and not after.has_outages
     omitted = {
         row.id: row.verdict
-        for row in rows
-        if row.unfinished or (row.verdict is Outcome.NOT_COVERED and not row.in_scope)
+        for row in compliance.requirements
+        if row.unfinished
+        or (row.verdict is Outcome.NOT_COVERED and not row.in_scope)
+        or (row.verdict is Outcome.NOT_TESTED and is_after_game_day)
     }
-    drift = compare(replace(old, verdicts={**old.verdicts, **omitted}), new)
+    drift = compare(replace(old, verdicts={**old.verdicts, **omitted} if old.verdicts else new.verdicts), new)
+    if before.folder is None:
+        return replace(drift, not_compared=(f"the measurements: the folder of {before.id} is gone or damaged",))
     changes, notes = drift.changes, list(drift.not_compared)
     for family in sorted(FAMILIES.keys() - old.facts.keys() - new.facts.keys()):
-        if any(facts_file(run.folder / "facts", family).exists() for run in (before, after)):
+        if any(run.folder and facts_file(run.folder / "facts", family).exists() for run in (before, after)):
             notes.append(f"{family}: written by another version of meshproof")
     if len({run.fleet.state_dir for run in (before, after) if run.fleet and run.fleet.provider == "lab"}) > 1:
         changes = tuple(change for change in changes if change.category is not Category.CERTIFICATES)
@@ -38,62 +54,56 @@ def compare_runs(before: FinishedRun, after: FinishedRun) -> Drift:
     return replace(drift, changes=changes, not_compared=tuple(notes))
 
 
-def with_drift(run: FinishedRun) -> FinishedRun:
-    """Return the run with its changes since the latest comparable run in the same directory, if there is one."""
-    if not run.compliance.has_results:
-        return run  # it ended before the first check
-    skipped: list[str] = []
-    for folder in _earlier_runs(run):
-        try:
-            if _is_baseline(Compliance.model_validate_json((folder / COMPLIANCE_JSON).read_bytes()), run.compliance):
-                drift = compare_runs(load_run(folder), run)
-                drift = replace(drift, not_compared=(*skipped, *drift.not_compared))
-                return replace(run, compliance=run.compliance.model_copy(update={"drift": drift}))
-        except OSError, ValueError, ReportError:
-            skipped.append(f"run {folder.name}: unfinished, damaged or from another version")
-    return run
+def with_drift(
+    run: FinishedRun, baseline: Comparable | None, history: History | None = None, fleet: Fleet | None = None
+) -> FinishedRun:
+    """Return the run with its changes since `baseline` or, if they are unknown, with the recent edits.
+
+    `history` is None for a replay. `fleet` is as for `compare_runs`.
+    """
+    compliance, objects = run.compliance, Comparable.of(run).stored_objects
+    if not (compliance.has_results or objects):
+        return run  # it ended before it read anything
+    drift = baseline and compare_runs(baseline, run, fleet)
+    update: dict[str, object] = {"drift": drift}
+    if objects and not (baseline and baseline.stored_objects):
+        update["recent_edits"] = edits_of(recent_changes(objects), objects, run, has_undo=False)[:MAX_RECENT]
+    if history:
+        first = None if compliance.passed else history.failing_since(compliance.run.start)
+        update["failing_since"] = first and first.start
+        update["last_game_day"] = None if compliance.outages else _last_game_day(history, run)
+    compliance = compliance.model_copy(update=update)
+    is_file_known = bool(baseline and baseline.stored_objects and objects)
+    return replace(run, compliance=with_advice_after(compliance, is_file_known=is_file_known).sanitized())
+
+
+def _last_game_day(history: History, run: FinishedRun) -> GameDayEntry | None:
+    last = history.last_game_day(run.compliance.run.start, proven=False)
+    proof = last if last is None or last.proved_survival else history.last_game_day(last.start)
+    if last is None or proof is None:
+        return None
+    then = Comparable(proof.id, proof.start, objects_file=history.objects_of(proof)).stored_objects
+    now = Comparable.of(run).stored_objects
+    return GameDayEntry(
+        run=proof.id,
+        start=proof.start,
+        lost=tuple(dict.fromkeys(outage.lost[0] for outage in proof.outages if outage.survived)),
+        downtime_s=proof.downtime_s or 0.0,
+        changes=tuple(str(change.edit) for change in compare_objects(then, now)) if then and now else None,
+        later_attempt=None if last is proof else last.start,
+    )
 
 
 def format_drift(drift: Drift) -> Iterator[str]:
-    """Yield lines for a terminal: the summary, then the changes, with "!" before each regression."""
+    """Yield lines for a terminal: the summary, each edit with its undo, then the other changes. "!" is a regression."""
     yield drift.summary
+    for edit in drift.edits or ():
+        yield f"  configuration {'; '.join(filter(None, (f'{edit.subject} was {edit.action}', edit.author)))}"
+        yield from (f"    {field}" for field in edit.fields)
+        if edit.undo or edit.undo_note:
+            yield f"    undo: {edit.undo_note}".rstrip()
+        yield from edit.undo.splitlines()  # not indented, since it can have a here-document
     for change in drift.changes:
         mark = "!" if change.regression else " "
         yield f"{mark} {change.category:<12}  {change.subject}: {change.before} -> {change.after}"
-    yield from (f"  not compared  {note}" for note in drift.not_compared)
-
-
-def _earlier_runs(run: FinishedRun) -> list[Path]:
-    folders = list_runs(run.folder.parent, run.compliance.environment.name)
-    return [folder for folder in folders if folder != run.folder][:MAX_CANDIDATES]
-
-
-def _is_baseline(candidate: Compliance, current: Compliance) -> bool:
-    """Return whether an earlier run can be the baseline for the drift of `current`.
-
-    It must have finished and have checked at least what `current` did, or the comparison could miss changes.
-    """
-    return (
-        candidate.run.start <= current.run.start
-        and candidate.run.exit in (EXIT_MET, EXIT_VIOLATED, EXIT_UNDECIDED)
-        and any(row.verdict in DECIDED for row in candidate.requirements)
-        and (candidate.run.replay_of is None) == (current.run.replay_of is None)
-        and set(candidate.gate.requested) == set(current.gate.requested)
-        and _unchecked(candidate) <= _unchecked(current)
-    )
-
-
-def _unchecked(compliance: Compliance) -> set[str]:
-    return {row.id for row in compliance.requirements if row.verdict is Outcome.NOT_COVERED or row.unfinished}
-
-
-def _snapshot(run: FinishedRun) -> Snapshot:
-    compliance, fleet = run.compliance, run.fleet
-    facts: dict[str, object] = {family: run.facts(family, kind) for family, (kind, _) in FAMILIES.items() if fleet}
-    return Snapshot(
-        run=compliance.run.id,
-        verdicts={row.id: row.verdict for row in compliance.requirements},
-        plan=fleet.plan if fleet else None,
-        facts={family: observed for family, observed in facts.items() if observed},
-        kubernetes={cluster.region: cluster.version for cluster in compliance.environment.clusters if cluster.version},
-    )
+    yield from (f"  not compared  {note}" for note in (*drift.objects_not_compared, *drift.not_compared))

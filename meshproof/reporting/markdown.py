@@ -36,7 +36,7 @@ def _environment() -> Environment:
         lstrip_blocks=True,
         optimized=False,  # constant folding costs more than it saves in a single rendering
     )
-    environment.filters |= {"cell": _cell, "links": _links, "literal": _literal}
+    environment.filters |= {"cell": _cell, "fenced": _fenced, "links": _links, "literal": _literal}
     return environment
 
 
@@ -63,6 +63,12 @@ def _links(records: Iterable[EvidenceRecord]) -> str:
         else ", ".join(f"[{file.name}]({file})" for file in files)
         for folder, files in folders.items()
     )
+
+
+def _fenced(script: str) -> str:
+    """Format a shell script as a code block, whose fence no line of it can end."""
+    fence = "`" * max([3, *(len(run) + 1 for run in re.findall("`+", script))])
+    return f"{fence}sh\n{script}\n{fence}"
 
 
 def _literal(text: object) -> str:

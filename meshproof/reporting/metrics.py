@@ -1,13 +1,15 @@
 """The results of a run as Prometheus gauges (docs/reference/metrics.md)."""
 
+from collections import Counter
 from collections.abc import Iterator
 from http.client import HTTPException
 
 from prometheus_client import CollectorRegistry, Gauge, generate_latest, push_to_gateway
 
-from meshproof.analysis.drift.model import Category
+from meshproof.analysis.drift.model import CONFIGURATION, Category
 from meshproof.kube.redaction import redact
 from meshproof.model.facts import Mtu, PathPerformance, Tls
+from meshproof.model.facts.objects import Purpose
 from meshproof.reporting.errors import ReportError
 from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.model import Compliance
@@ -66,8 +68,12 @@ def _results(compliance: Compliance) -> Iterator[Sample]:
     for row in compliance.requirements:
         yield "requirement_verdict", {"requirement": row.id, "level": row.level.value, "verdict": row.verdict.value}, 1
     if drift := compliance.drift:
-        for category in Category:
-            yield "drift_changes", {"category": category}, sum(change.category is category for change in drift.changes)
+        counts = Counter[str](change.category for change in drift.changes)
+        counts.update(
+            Category.POLICIES if edit.purpose is Purpose.POLICY else CONFIGURATION for edit in drift.edits or ()
+        )
+        for category in (*Category, CONFIGURATION):
+            yield "drift_changes", {"category": category}, counts[category]
     for outage in compliance.outages:
         for impact in outage.service:
             if impact.budget_s is not None:

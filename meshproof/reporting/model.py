@@ -9,15 +9,16 @@ from typing import Annotated, Literal, Self, get_args
 
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, PlainSerializer, model_validator
 
-from meshproof.analysis.drift.model import Drift
+from meshproof.analysis.drift.model import Drift, Edit
 from meshproof.analysis.trace import FieldChange, Loss
 from meshproof.judge.answers import Answer
 from meshproof.judge.diagnosis.contradictions import Contradiction
+from meshproof.kube.redaction import redact
 from meshproof.model.advice import FixKind
 from meshproof.model.catalogue import Level, Method, Severity
 from meshproof.model.facts.trace import TracedFlow
 from meshproof.model.fleet import ClusterIdentity
-from meshproof.model.formatting import format_list, grouped
+from meshproof.model.formatting import escape_controls, format_day, format_list, format_time, grouped, pluralize
 from meshproof.model.layer import Layer
 from meshproof.model.plan import GateScope
 from meshproof.model.setup import SetupStep
@@ -367,6 +368,30 @@ class TraceEntry(_Model):
     files: tuple[EvidenceRecord, ...] = Field(description="The figure, the text and any capture.")
 
 
+class GameDayEntry(_Model):
+    """The last run in which the database survived the loss of a region."""
+
+    run: str
+    start: Timestamp
+    lost: tuple[str, ...] = Field(description="The regions whose loss it survived, one at a time.")
+    downtime_s: float = Field(description="The longest in the surviving regions.")
+    changes: tuple[str, ...] | None = Field(description="The changes of configuration since; null if unknown.")
+    later_attempt: Timestamp | None = Field(description="The start of a later run with outages that proved nothing.")
+
+    @property
+    def text(self) -> str:
+        """When survival was last proven, with what downtime, and how much has changed since."""
+        text = (
+            f"Survival was last proven on {format_day(self.start)} {self.start.year}: the loss of "
+            f"{format_list(self.lost)}, with {self.downtime_s:.1f} s of downtime"
+        )
+        if self.changes is not None:
+            text += f"; {pluralize(len(self.changes), 'change') if self.changes else 'no change'} since"
+        return text + (
+            f"; the outages of {format_day(self.later_attempt)} did not prove it" if self.later_attempt else ""
+        )
+
+
 class Compliance(_Model):
     """The result of a meshproof run. Keys can be added without a change of schema_version."""
 
@@ -391,6 +416,51 @@ class Compliance(_Model):
     outages: tuple[OutageEntry, ...]
     survival: tuple[SurvivalEntry, ...] = ()
     drift: Drift | None = Field(default=None, description="The changes since the baseline; null if there is none.")
+    recent_edits: tuple[Edit, ...] = Field(default=(), description="If no baseline has the objects, their last edits.")
+    failing_since: Timestamp | None = Field(
+        default=None, description="The start of the first run that failed after the baseline, if not this one."
+    )
+    last_game_day: GameDayEntry | None = None
+
+    def sanitized(self) -> Self:
+        """Return the results with credentials redacted and format characters escaped."""
+        return self.model_validate_json(escape_controls(redact(self.model_dump_json()), backslash="\\\\"))
+
+    @property
+    def edits(self) -> tuple[Edit, ...]:
+        """The changes of configuration since the baseline or, if none is known, the recent edits."""
+        return (self.drift and self.drift.edits) or self.recent_edits
+
+    @property
+    def period(self) -> str:
+        """When the baseline passed and, after a failure, since when the runs have failed; "" if neither is known."""
+        parts = []
+        if self.failing_since:
+            parts.append(f"failing since {format_time(self.failing_since)}")
+        elif self.drift and not self.passed and not self.run.replay_of:
+            parts.append("failing since this run")
+        if self.drift and self.drift.baseline_start:
+            parts.append(f"last pass on {format_time(self.drift.baseline_start)}")
+        return ", ".join(parts)
+
+    @property
+    def edits_summary(self) -> str:
+        """A sentence on how much of the configuration has changed, and since when; "" if nothing is known."""
+        drift, period = self.drift, f" ({self.period})" if self.period else ""
+        if drift and drift.edits:
+            return f"{pluralize(len(drift.edits), 'object')} changed since the last pass{period}."
+        if self.recent_edits:
+            return (
+                f"No run that passed has stored the configuration{period}. These are the last edits of the past week."
+            )
+        if drift and drift.edits is not None:
+            scope = "that could be compared " if drift.objects_not_compared else ""
+            return f"Nothing in the configuration {scope}has changed since the last pass{period}."
+        return f"The configuration was not compared{period}." if period else ""
+
+    def fails_gate(self, cause: RootCauseEntry) -> bool:
+        """Return whether a cause's own requirement, or one that it explains, fails the gate."""
+        return not {cause.requirement, *cause.explains}.isdisjoint(self.gate.blocking)
 
     def requirement(self, identifier: str) -> RequirementEntry:
         """Return the entry of a requirement. Raises KeyError if the id is unknown."""
@@ -468,8 +538,7 @@ class Compliance(_Model):
         causes = {self.cause_label: self.root_cause} if self.root_cause else {}
         counts = Counter(causes.keys())
         for cause in self.other_causes:
-            fails_gate = not {cause.requirement, *cause.explains}.isdisjoint(self.gate.blocking)
-            label = self.cause_label if fails_gate else "Advisory"
+            label = self.cause_label if self.fails_gate(cause) else "Advisory"
             counts[label] += 1
             causes[f"{label} {counts[label]}" if counts[label] > 1 else label] = cause
         return causes

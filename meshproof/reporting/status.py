@@ -72,6 +72,12 @@ def run_properties(compliance: Compliance) -> dict[str, str]:
     for entry in compliance.answers:
         details = "; ".join(filter(None, (entry.text, entry.step)))
         properties[entry.title] = f"{entry.answer.label}: {details}"
+    if compliance.edits_summary:
+        properties["Configuration"] = compliance.edits_summary
+    for number, edit in enumerate(compliance.edits, start=1):
+        properties[f"Change {number}"] = str(edit)
+    if compliance.last_game_day:
+        properties["Game day"] = compliance.last_game_day.text
     for label, cause in compliance.causes.items():
         others = cause.also_text and f"; also {cause.also_text}"
         properties[label] = f"{cause.observed}{others} ({cause.requirement})"

@@ -243,6 +243,7 @@ def _passed_fields(compliance: Compliance) -> Iterator[_Field]:
     items = [f"{format_list(titles, limit=1)}: {step}" for step, titles in steps.items()]
     yield _Field("Next step", items[:1], None)
     yield _Field("", items[1:2], None, _Priority.LOW)
+    yield from _edits(compliance, _Priority.HIGH) if compliance.drift and compliance.drift.edits else ()
     yield from _causes(compliance)
     yield from _flows(compliance)
 
@@ -251,6 +252,7 @@ def _failed_fields(compliance: Compliance, rerun: str) -> Iterator[_Field]:
     yield _Field("Database", [compliance.database], None)
     yield from _errors(compliance)
     yield _Field("Gate", [_gate_note(compliance)], 2)
+    yield from _edits(compliance, _Priority.ALWAYS)
     if compliance.has_failing_violation:
         yield from _causes(compliance)
         unrelated = [row for row in compliance.unaccounted if row.unobserved or row.unfinished]
@@ -272,12 +274,41 @@ def _closing_fields(compliance: Compliance) -> Iterator[_Field]:
         yield _Field("Elsewhere", [text], colour="yellow")
     yield _waivers(compliance)
     yield _Field("Warning", [compliance.gate.warning], 2, _Priority.NORMAL, "yellow")
-    if compliance.drift:
+    if compliance.last_game_day:
+        priority = _Priority.HIGH if compliance.passed else _Priority.LOW
+        yield _Field("Game day", [compliance.last_game_day.text], None, priority)
+    if compliance.drift and (compliance.passed or compliance.drift.edits is None):
         yield _Field("Drift", [compliance.drift.summary], None, _Priority.LOW)
     if compliance.run.left_behind:
         yield _Field("Left behind", compliance.run.left_behind, 0, colour="yellow")
     elif compliance.gate.result == "INTERRUPTED":
         yield _Field("Left behind", ["nothing"], colour="yellow")
+
+
+def _edits(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
+    """Yield the fields for the changes of configuration: the likeliest in full, and the next two if there is room."""
+    if not compliance.edits:
+        yield _Field("Changed", [compliance.edits_summary], None, priority)
+        return
+    first, *others = compliance.edits
+    is_compared = bool(compliance.drift and compliance.drift.edits)
+    if not is_compared:  # a guess, so the cause has precedence
+        priority = _Priority.HIGH
+    since = (
+        compliance.period
+        if is_compared
+        else ", ".join(filter(None, ("no baseline to compare with", compliance.period)))
+    )
+    yield _Field("Changed" if is_compared else "Last edit", [first.text], 3, priority, "yellow")
+    yield _Field("", ["; ".join(filter(None, (first.author, since)))], None, priority)
+    if not compliance.passed:
+        undo = ("The report has the command." if first.undo else "", first.undo_note)
+        yield _Field("  undo", [" ".join(filter(None, undo))], None, priority)
+    if others and is_compared:
+        hint = f"(and {pluralize(len(others), 'more change')} in the report)"
+        yield _Field(
+            "Also changed", _first((edit.text for edit in others), SHOWN_ITEMS - 1), 1, _Priority.HIGH, hint=hint
+        )
 
 
 def _errors(compliance: Compliance) -> Iterator[_Field]:
@@ -313,7 +344,7 @@ def _gate_note(compliance: Compliance) -> str:
         return ""
     if not compliance.has_failing_violation:
         return f"failed because there is no result for {format_list(gate.blocking)}"
-    if cause and not {cause.requirement, *cause.explains}.isdisjoint(gate.blocking):
+    if cause and compliance.fails_gate(cause):
         return ""
     return f"failed because of {format_list(gate.blocking)}"
 
@@ -372,7 +403,7 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
     row = compliance.requirement(cause.requirement)
     yield _Field(heading, [cause.observed], None, colour="red")
     yield _also(cause, _Priority.HIGH)
-    if {row.id, *cause.explains}.isdisjoint(compliance.gate.blocking):
+    if not compliance.fails_gate(cause):
         yield _Field("  violates", [f"{row.id}; {row.gate}"], None)
         yield _Field("  risk", [row.risk], None, _Priority.HIGH)
     else:

@@ -9,6 +9,7 @@ from typing import Any, cast
 from meshproof.logs import ignore_errors
 from meshproof.model.errors import RequirementInconclusive, gap_reason
 from meshproof.model.facts import Outage
+from meshproof.model.facts.objects import OBJECTS
 from meshproof.model.verdict import GapReason
 from meshproof.storage.files import read_bytes, write_json, write_text
 from meshproof.storage.serialization import from_json, to_json
@@ -21,8 +22,8 @@ GATHERING = ".gathering"
 RECORDED = ("*.json", "*.json.gz", "*.failed")
 """The files that belong in a recording. NAME.failed holds the reason why NAME could not be gathered."""
 
-_COMPRESSED = ("reachability", "enforcement", OUTAGE_PREFIX)
-"""The prefixes of the fact files that are compressed: those with a row per probe or operation. Others are small."""
+_COMPRESSED = ("reachability", "enforcement", OBJECTS, OUTAGE_PREFIX)
+"""The prefixes of the fact files that are compressed. Others are small."""
 
 _parsed: dict[tuple[str, object], tuple[bytes, object]] = {}
 """By file name and type, the digest and the result of the last content. A time stamp can miss a quick replacement."""

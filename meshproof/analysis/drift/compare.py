@@ -1,4 +1,4 @@
-"""Compare two runs. A fact that was not observed is never reported as removed."""
+"""Compare the verdicts and the measurements of two runs. A fact that was not observed is never reported as removed."""
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Set
@@ -6,8 +6,8 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from meshproof.analysis.drift import settings
-from meshproof.analysis.drift.model import Category, Change, Drift
-from meshproof.analysis.drift.settings import DOWN, Context, Key, Settings, policy_settings
+from meshproof.analysis.drift.model import ABSENT, Category, Change, Drift
+from meshproof.analysis.drift.settings import DOWN, Context, Key, Settings
 from meshproof.model import facts
 from meshproof.model.facts.shared_rows import changed_rows
 from meshproof.model.formatting import format_list
@@ -15,8 +15,6 @@ from meshproof.model.plan import Plan
 from meshproof.model.subjects import NodeRef
 from meshproof.model.verdict import Outcome
 
-ABSENT = "absent"
-OUT_OF_SCOPE = "absent, or selects no pod of the mesh"
 DECIDED = (Outcome.MET, Outcome.WAIVED, Outcome.VIOLATED)
 
 RTT_NOISE_S, RTT_NOISE_RATIO = 0.002, 0.2
@@ -29,11 +27,9 @@ FAMILIES: Mapping[str, tuple[type, Callable[[Any, Context], Settings] | None]] =
     "addressing": (facts.Addressing, None),
     "routing": (facts.Routing, settings.routing_settings),
     "forwarding": (facts.Forwarding, settings.forwarding_settings),
-    "networks": (facts.CloudNetworks, settings.cloud_settings),
     "federation": (facts.Federation, settings.federation_settings),
     "mtu": (facts.Mtu, settings.mtu_settings),
     "performance": (facts.PathPerformance, None),
-    "policies": (facts.Policies, policy_settings),
     "components": (facts.Components, settings.component_settings),
     "database": (facts.Database, settings.database_settings),
     "tls": (facts.Tls, settings.tls_settings),
@@ -153,13 +149,7 @@ def _differences(
                 old, new = old_values[key], new_values[key]
                 unknown = (old < new and _in_gap(key, earlier)) or (new < old and _in_gap(key, later))
                 if old != new and not unknown and (not key.optional or (old and new)):
-                    yield key, old or _if_omitted(key, earlier), new or _if_omitted(key, later)
-
-
-def _if_omitted(key: Key, family: facts.FactFamily) -> set[str]:
-    """Return the values of a setting that the facts lack: none, unless it is a policy that they may have omitted."""
-    scopes = family.scopes if isinstance(family, facts.Policies) and key.part == "objects" else ()
-    return {OUT_OF_SCOPE} if any(scope.omitted_objects for scope in scopes if scope.region == key.region) else set()
+                    yield key, old, new
 
 
 def _are_comparable(family: str, earlier: Any, later: Any) -> bool:

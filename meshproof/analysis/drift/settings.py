@@ -1,20 +1,16 @@
 """Reduce facts to named values that are constant while a mesh is unchanged.
 
-Probe pod names and addresses, counters, uptimes and error messages are left out, and so are the pod addresses that
-controllers keep up to date in policy objects.
+Probe pod names and addresses, counters, uptimes and error messages are left out.
 """
 
-import json
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Network
 
 from meshproof.analysis.drift.model import Category
-from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import (
     Certificate,
-    CloudNetworks,
     Components,
     Database,
     Federation,
@@ -22,7 +18,6 @@ from meshproof.model.facts import (
     Forwarding,
     Inventory,
     Mtu,
-    Policies,
     Routing,
     Tls,
 )
@@ -119,23 +114,6 @@ def _next_hops(route: FibRoute, context: Context) -> Iterator[str]:
             yield f"via {address} dev {device}"
 
 
-def cloud_settings(facts: CloudNetworks, _context: Context) -> Settings:
-    """Yield (key, value) for each VPC route, peering and security group rule, for the comparison of two runs."""
-    for table in facts.route_tables:
-        for route in table.routes:
-            key = Key(Category.ROUTES, "route_tables", table.region, "", f"{table.name} route to {route.destination}")
-            yield key, f"{route.target.value} {route.via}".strip()
-    for peering in facts.peerings:
-        key = Key(Category.SESSIONS, "peerings", peering.region, "", f"VPC peering {peering.name}")
-        yield key, peering.state if peering.active else DOWN
-    for group in facts.security_groups:
-        key = Key(Category.POLICIES, "security_groups", group.region, "", f"security group {group.name}")
-        for rule in group.rules:
-            fields = {"protocol": rule.protocol, "ports": rule.ports, "ICMP": rule.icmp, "priority": rule.priority}
-            match = " ".join(f"{name} {value}" for name, value in fields.items() if value is not None) or "all"
-            yield from ((key, f"{'allow' if rule.allow else 'deny'} {match} from {cidr}") for cidr in rule.sources)
-
-
 def mtu_settings(facts: Mtu, _context: Context) -> Settings:
     """Yield (key, path MTU) for each measured path between nodes or their pods, for the comparison of two runs."""
     for path in facts.paths:
@@ -189,52 +167,3 @@ def tls_settings(facts: Tls, _context: Context) -> Settings:
 
 def _describe(certificate: Certificate) -> str:
     return f"CN={certificate.subject} (SHA-256 {certificate.fingerprint[:16]}, expires {certificate.not_after:%F})"
-
-
-def policy_settings(facts: Policies, context: Context) -> Settings:
-    """Yield (key, "PATH=VALUE") for each label and spec field of the policy objects, then the CNI's policy settings."""
-    is_synced = _synced_addresses(facts, context.plan)
-    for policy in facts.objects:
-        name = f"{policy.namespace}/{policy.name}".removeprefix("/")
-        subject = f"{policy.kind} {name} ({policy.api_version.partition('/')[0]})"
-        key = Key(Category.POLICIES, "objects", policy.region, "", subject)
-        document = json.loads(policy.document)
-        content = {field: document[field] for field in ("spec", "specs") if field in document}
-        content["labels"] = document.get("metadata", {}).get("labels") or {}
-        yield from ((key, field) for field in _flatten("", content, is_synced))
-    for region, name, value in facts.settings:
-        if name != "version":  # compared with the components
-            yield Key(Category.POLICIES, "settings", region, "", name), value
-
-
-def _synced_addresses(facts: Policies, plan: Plan) -> Callable[[IPv4Address], bool]:
-    """Return a predicate for the addresses that a controller may add to, or remove from, a policy's address list.
-
-    They are the addresses of test pods, deleted pods and pods that have a policy role.
-    """
-    roles = plan.policy.roles if plan.policy else ()
-    known = {pod.address: not pod.host_network and any(map(pod.has_role, roles)) for pod in facts.endpoints}
-    known |= {address: True for address in facts.transient if isinstance(address, IPv4Address)}
-    only_pods = [cidr for cidr in plan.pod_cidrs if not any(map(cidr.overlaps, plan.node_cidrs))]
-    return lambda address: known.get(address, any(address in cidr for cidr in only_pods))
-
-
-def _flatten(path: str, value: object, is_synced: Callable[[IPv4Address], bool]) -> Iterator[str]:
-    if isinstance(value, dict) and value:
-        for name, member in value.items():
-            yield from _flatten(f"{path}.{name}".removeprefix("."), member, is_synced)
-    elif isinstance(value, list) and value:
-        kept = [member for member in value if not ((address := _host_address(member)) and is_synced(address))]
-        if not kept:  # not the same as an empty list of peers, which matches everything
-            yield f"{path}=(pod addresses)"
-        for index, member in enumerate(kept):  # rules are ordered; ports and CIDRs are not
-            yield from _flatten(f"{path}[{index if isinstance(member, dict) else ''}]", member, is_synced)
-    else:
-        yield f"{path}={json.dumps(value)}"
-
-
-def _host_address(item: object) -> IPv4Address | None:
-    """Return the address of a /32 in Calico's, Cilium's or Kubernetes' syntax."""
-    if isinstance(item, dict):
-        return _host_address(item.get("ipBlock") or item.get("cidr"))
-    return parse_ipv4(item.removesuffix("/32")) if isinstance(item, str) else None

@@ -4,9 +4,14 @@ from pathlib import Path
 
 import click
 
+from meshproof.analysis.drift.model import Drift
 from meshproof.cli.output import StatusLine, json_option
+from meshproof.model.formatting import escape_controls
 from meshproof.reporting.allure.page import build_allure
+from meshproof.reporting.baseline import Comparable, find_baseline
 from meshproof.reporting.drift import compare_runs, format_drift
+from meshproof.reporting.errors import ReportError
+from meshproof.reporting.history import History
 from meshproof.reporting.integrity import (
     ALLURE_PAGE,
     CHECKSUMS,
@@ -15,7 +20,7 @@ from meshproof.reporting.integrity import (
     verify_checksums,
     verify_signature,
 )
-from meshproof.reporting.loader import load_run
+from meshproof.reporting.loader import FinishedRun, load_run
 from meshproof.reporting.writer import JUNIT, RENDERERS, restore_reports
 from meshproof.storage.run_folder import ENVIRONMENT
 from meshproof.storage.serialization import to_json
@@ -46,21 +51,38 @@ def report(folder: Path, allure: bool, exit_zero: bool) -> int:
 
 
 @click.command()
-@click.argument("before", type=click.Path(path_type=Path))
-@click.argument("after", type=click.Path(path_type=Path))
+@click.argument("folders", nargs=-1, type=click.Path(path_type=Path), metavar="[[BEFORE] RUN]")
 @json_option
-def diff(before: Path, after: Path, as_json: bool) -> int:
-    """Show what changed between two run folders. "!" marks a regression.
+def diff(folders: tuple[Path, ...], as_json: bool) -> int:
+    """Show what has changed up to the run folder RUN (default: reports/latest), and how to undo each edit.
 
-    The exit code is 0 without drift, 1 with drift, and 4 if a folder is damaged.
+    BEFORE is a run folder or a recording; by default, the last whole run that passed. "!" marks a regression.
+    The exit code is 0 without drift, 1 with drift, and 4 if a folder is damaged or there is no run to compare with.
     """
-    runs = load_run(before), load_run(after)
-    first, second = (run.compliance.environment.name for run in runs)
-    if first != second:
-        click.echo(f"warning: comparing different environments, {first} and {second}", err=True)
-    drift = compare_runs(*runs)
-    click.echo(to_json(drift).strip() if as_json else "\n".join(format_drift(drift)))
-    return int(bool(drift.changes))
+    if len(folders) > 2:
+        raise click.UsageError("Name at most two folders.")
+    run = load_run(folders[-1] if folders else Path("reports/latest"))
+    drift = compare_runs(_earlier_run(folders[0], run), run) if len(folders) == 2 else _drift_of(run)
+    click.echo(to_json(drift).strip() if as_json else escape_controls("\n".join(format_drift(drift))))
+    return int(bool(drift.changes or drift.edits))
+
+
+def _earlier_run(folder: Path, run: FinishedRun) -> Comparable:
+    before, name = Comparable.load(folder), run.compliance.environment.name
+    if before.fleet and before.fleet.plan.name != name:
+        click.echo(f"warning: comparing different environments, {before.fleet.plan.name} and {name}", err=True)
+    return before
+
+
+def _drift_of(run: FinishedRun) -> Drift:
+    """Return the changes since a run's baseline. The run has stored them, unless it is of meshproof 0.3.0."""
+    info, drift = run.compliance.run, run.compliance.drift
+    if drift and (drift.baseline_start or drift.edits is not None):
+        return drift
+    history = History(run.folder.parent, run.compliance.environment.name)
+    if baseline := not info.replay_of and find_baseline(history, info.start, other_than=info.id):
+        return compare_runs(baseline, run)
+    raise ReportError(f"no whole run passed before {info.id}; to compare it with another, name both folders")
 
 
 @click.command()

@@ -102,7 +102,7 @@ class Night(_Model):
         is_whole: nothing limited the run, and it ended with a decision of the gate.
         filters: the arguments that limited the run.
         problem: an error of the run itself, such as a failed setup.
-        changes: the first of `change_count` changes since the run `compared_with`.
+        changes: the first of `change_count` changes of configuration since the run `compared_with`.
         waivers: the first of `waiver_count` waivers, those that were applied first.
         requirements: their ids, separated by spaces, by verdict. Read `verdicts`.
         checksums_sha256: the digest of the run's SHA256SUMS, which its signature covers.
@@ -139,7 +139,7 @@ class Night(_Model):
         compliance = run.compliance
         info, gate, drift = compliance.run, compliance.gate, compliance.drift
         filters = gate.filters or gate.requested
-        changes = [f"{change.subject}: {change.before} -> {change.after}" for change in drift.changes] if drift else []
+        changes = list(map(str, drift.edits or ())) if drift else []
         causes = [cause for label, cause in compliance.causes.items() if not label.startswith("Advisory")]
         waivers = sorted(compliance.waivers, key=lambda waiver: waiver.status != "applied")
         by_verdict = grouped((row.verdict, row.id) for row in compliance.requirements)

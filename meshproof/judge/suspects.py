@@ -1,0 +1,97 @@
+"""Decide which changes of configuration can account for a failure, and which of them is the likeliest."""
+
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from meshproof.analysis.drift.differences import Difference, describe
+from meshproof.analysis.drift.kinds import layers_of
+from meshproof.analysis.drift.objects import ObjectChange, is_minor
+from meshproof.model.layer import Layer
+
+_WORD = re.compile(r"\w[\w.-]*\w")
+_ORDER = list(Layer)
+
+
+@dataclass(frozen=True)
+class Failure:
+    """What a run knows about one root cause that fails the gate.
+
+    Attributes:
+        text: its subjects and what was observed there.
+        symptoms: the findings of the requirements that it violates or explains.
+        places: the regions of each of these findings: one, or both ends of a path.
+    """
+
+    layer: Layer | None
+    text: str
+    symptoms: str = ""
+    places: tuple[tuple[str, ...], ...] = ()
+
+    @cached_property
+    def words(self) -> set[str]:
+        """The words of `text`."""
+        return _words(self.text)
+
+    @cached_property
+    def all_words(self) -> set[str]:
+        """The words of `text` and `symptoms`."""
+        return self.words | _words(self.symptoms)
+
+
+def can_account(change: ObjectChange, failure: Failure) -> bool:
+    """Return whether a change can have caused a failure, in any region.
+
+    It can if the failure names its object, or is in or above a layer that the object configures.
+    """
+    layers = layers_of(change.stored)
+    if _is_named(change, failure) or failure.layer in layers:
+        return True
+    lowest = min(_ORDER.index(layer) for layer in layers if layer is not Layer.AVAILABILITY)
+    if failure.layer in (None, Layer.AVAILABILITY):  # a pod that cannot reach its peers is not Ready
+        return _ORDER[lowest] is not Layer.HYGIENE
+    return failure.layer is not Layer.HYGIENE and lowest < _ORDER.index(failure.layer)
+
+
+def rank(changes: Iterable[ObjectChange], failures: Sequence[Failure]) -> list[ObjectChange]:
+    """Return the changes, the likeliest cause of the failures first. Those that are equally likely keep their order."""
+
+    def likelihood(change: ObjectChange) -> float:
+        matches = (_match(change, failure) - position for position, failure in enumerate(failures))
+        is_tuning = bool(change.differences) and all(map(is_minor, change.differences))
+        # An operator's object only repeats the edit of its source.
+        return max(matches, default=0) - 6 * is_tuning - 6 * bool(change.stored.controller)
+
+    return sorted(changes, key=likelihood, reverse=True)
+
+
+def _match(change: ObjectChange, failure: Failure) -> float:
+    """Return the weight of all that a change and a failure have in common."""
+    key = change.stored.key
+    in_region = sum(key.region in regions for regions in failure.places) / max(len(failure.places), 1)
+    values = set().union(*map(_changed_words, change.differences))
+    fields = {str(entry.path[-1]).lower() for entry in change.differences}
+    return (
+        10 * can_account(change, failure)
+        + 4 * (failure.layer in layers_of(change.stored))
+        + 3 * (key.region in failure.words)
+        + 3 * in_region
+        + 4 * _is_named(change, failure)
+        + 2 * (key.name.lower() in failure.all_words)
+        + 5 * bool(values & failure.all_words)
+        + 2 * bool(fields & failure.words)
+    )
+
+
+def _is_named(change: ObjectChange, failure: Failure) -> bool:
+    key = change.stored.key
+    return {key.region, key.name.lower()} <= failure.words and key.kind.lower() in failure.text.lower()
+
+
+def _changed_words(difference: Difference) -> set[str]:
+    return {word for field in describe(difference) for word in _words(field.before) ^ _words(field.after)} - {"absent"}
+
+
+def _words(text: str) -> set[str]:
+    return set(_WORD.findall(text.lower()))
