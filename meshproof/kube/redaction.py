@@ -103,8 +103,13 @@ def register(secret: str) -> str:
 def register_variables(variables: Mapping[str, str]) -> None:
     """Register the environment variables that are named like credentials, unless they hold a path."""
     for name, value in variables.items():
-        if re.fullmatch(_VARIABLE, name) and not value.startswith("/"):
+        if is_credential_name(name) and not value.startswith("/"):
             register(value)
+
+
+def is_credential_name(variable: str) -> bool:
+    """Return whether the name of an environment variable shows it to be a credential."""
+    return bool(re.fullmatch(_VARIABLE, variable))
 
 
 def credentials_in(command: Sequence[str]) -> set[str]:

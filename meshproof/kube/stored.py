@@ -9,6 +9,7 @@ from typing import Any
 
 from meshproof.analysis.drift.kinds import (
     CALICO_GROUP,
+    CONFIG_MAP,
     IGNORED_METADATA,
     KINDS,
     NODE,
@@ -22,7 +23,7 @@ from meshproof.analysis.drift.objects import host_entry
 from meshproof.kube.database import controller_of
 from meshproof.kube.objects import KubeObject
 from meshproof.kube.reconcilers import deployer_of
-from meshproof.kube.redaction import redact_log
+from meshproof.kube.redaction import MASK, is_credential_name, redact_log
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import Policies
 from meshproof.model.facts.objects import Manager, ObjectKey, Objects, Purpose, StoredObject, Unread
@@ -79,6 +80,8 @@ def _content(item: KubeObject, kind: Kind) -> KubeObject:
     if kind.selection is not Selection.LABELS:
         content |= {key: part for key, part in item.items() if key not in ("apiVersion", "kind", "metadata", "status")}
     content.pop("binaryData", None)  # no pattern finds a credential in it
+    if kind is CONFIG_MAP and content.get("data"):  # a pod can import each key as a variable
+        content["data"] = {key: MASK if is_credential_name(key) else value for key, value in content["data"].items()}
     if kind.group == CALICO_GROUP and (content.get("spec") or {}).get("tier") == _DEFAULT_TIER:
         content["spec"] = {key: value for key, value in content["spec"].items() if key != "tier"}
     return dict(_cleaned(content, ""))

@@ -448,14 +448,14 @@ class Compliance(_Model):
         """A sentence on how much of the configuration has changed, and since when; "" if nothing is known."""
         drift, period = self.drift, f" ({self.period})" if self.period else ""
         if drift and drift.edits:
-            return f"{pluralize(len(drift.edits), 'object')} changed since the last pass{period}."
+            return f"{pluralize(len(drift.edits), 'object')} changed{period}."
         if self.recent_edits:
             return (
                 f"No run that passed has stored the configuration{period}. These are the last edits of the past week."
             )
         if drift and drift.edits is not None:
             scope = "that could be compared " if drift.objects_not_compared else ""
-            return f"Nothing in the configuration {scope}has changed since the last pass{period}."
+            return f"Nothing in the configuration {scope}has changed{period}. Secrets are not compared."
         return f"The configuration was not compared{period}." if period else ""
 
     def fails_gate(self, cause: RootCauseEntry) -> bool:

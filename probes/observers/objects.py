@@ -21,7 +21,6 @@ from meshproof.kube.availability import PROXY, PROXY_NAMESPACE, workload_of
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import controller_of, list_stateful_sets, select_database_pods, service_selects
 from meshproof.kube.errors import ApiError, ProbeError
-from meshproof.kube.join_list import list_join_config_maps
 from meshproof.kube.labels import OWNED
 from meshproof.kube.references import CONFIG_MAP, pod_references
 from meshproof.kube.stored import FAILED_REQUEST, is_pod_address, key_of, store, with_pod_addresses
@@ -32,13 +31,15 @@ from meshproof.model.facts import Policies
 from meshproof.model.facts.objects import ObjectKey, Objects, Purpose, StoredObject, Unread
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import grouped
-from meshproof.model.plan import Plan
+from meshproof.model.plan import CLIENT, DatabasePlan, Plan
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import served_groups, with_stored_metadata
-from meshproof.probes.runtime.permissions import CILIUM_CONFIG, OPERATOR_GROUP, RbacRule, RbacScope
+from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_CONFIG, OPERATOR_GROUP, RbacRule, RbacScope
+from meshproof.probes.runtime.workloads import has_role
 
 NODE_CACHE = "node-local-dns"
-INSTALLATION = "default"
+SINGLETON = "default"
+"""The name of Calico's only Installation and ClusterInformation."""
 
 _CREATED_BY_CALICO = "projectcalico.org/created-by"
 """The label of the HostEndpoints that come and go with nodes."""
@@ -54,7 +55,8 @@ def object_rules(scope: RbacScope) -> Iterator[RbacRule]:
     yield rule("apps", "daemonsets", PROXY_NAMESPACE, name=PROXY)
     yield rule("apps", "daemonsets", scope.fleet.plan.dns.namespace, name=NODE_CACHE)
     if scope.cni is Cni.CALICO_BGP:
-        yield rule(OPERATOR_GROUP, "installations", None, name=INSTALLATION)
+        yield rule(OPERATOR_GROUP, kinds.INSTALLATION.resource, None, name=SINGLETON)
+        yield from (rule(group, kinds.CLUSTER_INFORMATION.resource, None, name=SINGLETON) for group in CALICO_GROUPS)
 
 
 def read_objects(clusters: Clusters, policies: Callable[[], Policies], baseline: Iterable[StoredObject]) -> Objects:
@@ -101,7 +103,8 @@ def _read_cluster(
     scope = {key: purpose for key, purpose in earlier.items() if key.kind != kinds.NODE.name}
     scope |= _scope_of_pods(cluster, fleet) | _scope_of_policies(region, plan, policies())
     if plan.cni is Cni.CALICO_BGP:
-        scope[key_of(region, kinds.INSTALLATION, "", INSTALLATION)] = Purpose.CNI
+        for kind in (kinds.INSTALLATION, kinds.CLUSTER_INFORMATION):
+            scope[key_of(region, kind, "", SINGLETON)] = Purpose.CNI
     whole = {Cni.CALICO_BGP: (kinds.FELIX, *kinds.CALICO_ROUTING), Cni.CILIUM_CLUSTERMESH: (kinds.NODE_CONFIG,)}
     requests = {
         key_of(region, kind, "", "") for kind in (kinds.NODE, *whole.get(plan.cni, (kinds.FELIX, kinds.NODE_CONFIG)))
@@ -180,23 +183,30 @@ def _scope_of_pods(cluster: Cluster, fleet: Fleet) -> _Scope:
     """Return the workloads of the CNI, kube-proxy, DNS and the database, and what they use or are selected by."""
     plan, region = fleet.plan, cluster.region
     namespaces = mesh_namespaces(plan, region)
-    pods = [pod for pod in list_unfiltered(cluster, PODS) if pod["metadata"]["namespace"] in namespaces]
+    local = (pod for pod in list_unfiltered(cluster, PODS) if pod["metadata"]["namespace"] in namespaces)
+    pods = [pod for pod in local if OWNED not in (pod["metadata"].get("labels") or ())]
     workloads = _workloads(plan, pods)
     scope = {key_of(region, *place): purpose for place, purpose in workloads.items()}
     by_name = {(namespace, name): purpose for (_, namespace, name), purpose in workloads.items()}
     members = [
         (pod, purpose) for pod in pods if (purpose := by_name.get((pod["metadata"]["namespace"], workload_of(pod))))
     ]
+    helpers: list[KubeObject] = []
+    if plan.database and Capability.DATABASE_PODS in fleet.effective_capabilities:
+        database = select_database_pods(cluster, plan.database, pods)
+        members += ((pod, Purpose.DATABASE) for pod in database)
+        roles, namespace = plan.policy.roles if plan.policy else (), plan.database.namespace(region)
+        # Such as the store in which its members elect a leader.
+        with_role = (pod for pod in pods if any(has_role(pod, role) for role in roles if role.name != CLIENT))
+        helpers = [pod for pod in with_role if pod["metadata"]["namespace"] == namespace and pod not in database]
+        scope |= dict.fromkeys(_of_database(cluster, plan.database, [*database, *helpers]), Purpose.DATABASE)
     for pod, purpose in members:
         namespace = pod["metadata"]["namespace"]
         names = [found.name for found in pod_references(pod["spec"], namespace) if found.kind == CONFIG_MAP]
         names += [CILIUM_CONFIG] * (workload_of(pod) == CILIUM.agent)  # an init container reads it through the API
         scope |= {key_of(region, kinds.CONFIG_MAP, namespace, name): purpose for name in names}
     scope |= {key_of(region, kinds.CONFIG_MAP, plan.dns.namespace, name): Purpose.DNS for name in plan.dns.config_maps}
-    if plan.database and Capability.DATABASE_PODS in fleet.effective_capabilities:
-        database = select_database_pods(cluster, plan.database, pods)
-        members += ((pod, Purpose.DATABASE) for pod in database)
-        scope |= dict.fromkeys(_of_database(cluster, plan, database), Purpose.DATABASE)
+    members += ((pod, Purpose.DATABASE) for pod in helpers)  # a run may not read their ConfigMaps
     for service in cluster.items(SERVICES):
         if purpose := _purpose_of_service(service, plan, region, members):
             metadata = service["metadata"]
@@ -219,15 +229,11 @@ def _workloads(plan: Plan, pods: Sequence[KubeObject]) -> dict[tuple[Kind, str, 
     return found | {(kinds.DAEMON_SET, *place): purpose for place, purpose in optional.items() if place in running}
 
 
-def _of_database(cluster: Cluster, plan: Plan, pods: Sequence[KubeObject]) -> Iterator[ObjectKey]:
-    assert plan.database
-    namespace = plan.database.namespace(cluster.region)
+def _of_database(cluster: Cluster, database: DatabasePlan, pods: Sequence[KubeObject]) -> Iterator[ObjectKey]:
+    namespace = database.namespace(cluster.region)
     names = {name for kind, name in map(controller_of, pods) if kind == kinds.STATEFUL_SET.name}
-    names.update(item["metadata"]["name"] for item in list_stateful_sets(cluster, plan.database))
+    names.update(item["metadata"]["name"] for item in list_stateful_sets(cluster, database))
     yield from (key_of(cluster.region, kinds.STATEFUL_SET, namespace, name) for name in names)
-    # Its other ConfigMaps can hold credentials in any format, and no check reads them.
-    for name in list_join_config_maps(cluster, plan.database):
-        yield key_of(cluster.region, kinds.CONFIG_MAP, namespace, name)
     for budget in cluster.items(f"/apis/policy/v1/namespaces/{namespace}/poddisruptionbudgets"):
         selector = parse_label_selector(budget["spec"].get("selector"))
         if any(matches(selector, pod["metadata"].get("labels") or {}) for pod in pods):

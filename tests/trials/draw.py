@@ -1,6 +1,7 @@
 """Draw failures from what runs in a lab, run the suites as a user does during each, and judge the run by properties.
 
-Then apply each script that the run printed, and measure what it does.
+Each run's baseline is one without a failure. Then apply each script that the run printed, and measure what it does.
+After an edit that fails the gate, apply the report's undo, and run the suites again.
 Each trial's screen, report and recording go to `reports/draw/PROFILE/REGION.FAILURE/`, and its result is appended to
 `reports/draw/trials.jsonl`. See docs/internals/fault-injection.md.
 
@@ -35,7 +36,7 @@ from tests.trials.faults.model import Fault, PlantedFault
 from tests.trials.faults.reference import Reference
 from tests.trials.faults.steps.node import node_is_not_ready
 from tests.trials.faults.survey import Failure, list_failures, list_wrong_edits
-from tests.trials.properties import ScriptTrial, Trial, broken_properties, named_failures, store_trial
+from tests.trials.properties import ScriptTrial, Trial, broken_properties, named_failures, position_of, store_trial
 from tests.trials.prove import (
     HEAL_TIMEOUT,
     RECORDING,
@@ -46,6 +47,7 @@ from tests.trials.prove import (
     interrupt_on_signals,
     temporary_lab,
 )
+from tests.trials.remedies import RunPrinted
 from tests.trials.scripts import try_scripts
 
 SETTLE_TIME = timedelta(seconds=2)
@@ -74,6 +76,9 @@ class Result:
         broken: how the report misjudges the failures (from `broken_properties`), or the error of the trial.
         confirms: the result of `judge_confirm` for each command that the report printed.
         fixes: the kind of each fix that the report gave.
+        noise: the harmless edits that were planted too.
+        positions: that of each failure's object among the report's changes.
+        undo: the exit code of the run after the report's undo; None if there was no undo to apply.
     """
 
     profile: str
@@ -87,11 +92,23 @@ class Result:
     confirms: dict[str, str] = field(default_factory=dict)
     fixes: list[str] = field(default_factory=list)
     scripts: Sequence[ScriptTrial] = ()
+    noise: list[str] = field(default_factory=list)
+    positions: list[int | None] = field(default_factory=list)
+    undo: int | None = None
 
     def __str__(self) -> str:
         outcome = "; ".join(self.broken) or "all properties hold"
         name = " ".join((self.name, *(f"({shorten(edit, 120)})" for edit in self.edits)))
-        return f"{name}: exit {self.exit} in {self.seconds:.0f} s ({self.slowdown:.1f} x): {outcome}"
+        undo = "" if self.undo is None else f", {self.undo} after the undo"
+        return f"{name}: exit {self.exit} in {self.seconds:.0f} s ({self.slowdown:.1f} x){undo}: {outcome}"
+
+
+@dataclass(frozen=True)
+class Healthy:
+    """The run without a failure, which is the baseline of all trials on a lab."""
+
+    folder: Path
+    seconds: float
 
 
 def draw(failures: Mapping[str, Failure], exits: Mapping[str, int | None], options: argparse.Namespace) -> list[str]:
@@ -101,11 +118,15 @@ def draw(failures: Mapping[str, Failure], exits: Mapping[str, int | None], optio
         failures: every failure that the lab supports, by REGION.FAILURE.
         exits: the exit code of each failure that has been tried alone, by its name without the region.
         options: with `pairs`, a trial has two failures in different regions. Each has failed the gate alone.
-            With `edits`, the failures are wrong edits, and otherwise none is.
+            With `noise`, it has one such. With `edits`, the failures are wrong edits, and otherwise none is.
     """
     names = [name for name, failure in failures.items() if bool(failure.edit) == options.edits]
     regions = options.region or [names[0].partition(".")[0]]
     shuffled = [name.split(".") for name in Random(options.seed).sample(names, len(names))]
+    if options.noise:
+        return [f"{region}.{failure}" for region, failure in shuffled if region in regions and exits.get(failure)][
+            : options.sample
+        ]
     if not options.pairs:
         new = [f"{region}.{failure}" for region, failure in shuffled if region in regions and failure not in exits]
         return _objects_in_turn(new, failures)[: options.sample]
@@ -116,6 +137,18 @@ def draw(failures: Mapping[str, Failure], exits: Mapping[str, int | None], optio
         if region != other_region and failure != other
     ]
     return pairs[: options.sample]
+
+
+def draw_noise(
+    failures: Mapping[str, Failure], exits: Mapping[str, int | None], trial: str, options: argparse.Namespace
+) -> list[str]:
+    """Draw `options.noise` edits that have passed the gate alone, each of another object than the trial's."""
+    harmless = sorted(name for name, failure in failures.items() if failure.edit and exits.get(failure.name) == 0)
+    Random(f"{options.seed} {trial}").shuffle(harmless)
+    by_object = {(failures[name].region, failures[name].path): name for name in harmless}
+    for name in trial.split("+"):
+        by_object.pop((failures[name].region, failures[name].path), None)
+    return list(by_object.values())[: options.noise]
 
 
 def _objects_in_turn(names: Sequence[str], failures: Mapping[str, Failure]) -> list[str]:
@@ -161,20 +194,21 @@ def _are_nodes_ready(lab: TrialLab, since: datetime) -> bool:
     return True
 
 
-def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Iterator[Result]:
+def _run_trial(lab: TrialLab, name: str, healthy: Healthy, noise: Sequence[Failure]) -> Iterator[Result]:
     """Plant the failures in `name`, run the suites, heal the lab, and yield the one result.
 
-    `name` is REGION.FAILURE, or several joined by "+". `healthy_seconds` is the duration of a run without failures.
+    `name` is REGION.FAILURE, or several joined by "+". `noise` is planted too, and should not be blamed.
     Yield nothing if a failure is no longer possible, because its pod has moved since the failure was drawn.
     """
-    result = Result(lab.profile, name)
+    result = Result(lab.profile, name, noise=[f"{failure.region}.{failure.name}" for failure in noise])
+    options = (*WORKERS, "--baseline", str(healthy.folder))
     available = _survey(lab, {part.partition(".")[0] for part in name.split("+")}, with_edits=".edit-" in name)
     if not available.keys() >= set(name.split("+")):
         print(f"{name} no longer exists", flush=True)
         return
     failures = [available[part] for part in name.split("+")]
     result.edits = [failure.edit for failure in failures if failure.edit]
-    steps = tuple(step for failure in failures for step in failure.steps)
+    steps = tuple(step for failure in (*noise, *failures) for step in failure.steps)
     planted = PlantedFault(Fault(name, name, Layer.AVAILABILITY, "", steps), lab.admin)
     reference = Reference(lab.admin)
     outputs: dict[str, CommandOutput | None] = {}
@@ -182,21 +216,26 @@ def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Iterator[Res
         with reference.listening():
             planted.apply()
             time.sleep(SETTLE_TIME.total_seconds())
-            if any(failure.edit and failure.path.startswith("/apis/apps/") for failure in failures):
+            if any(failure.edit and failure.path.startswith("/apis/apps/") for failure in (*noise, *failures)):
                 with suppress(FaultError):
                     lab.admin.wait_healthy(ROLLOUT_TIME)
             before, start = reference.measure(), time.monotonic()
-            run = lab.run_suites(*WORKERS)
+            run = lab.run_suites(*options)
             result.seconds = round(time.monotonic() - start, 1)
             after = reference.measure()
             outputs = {command: run_confirm(command) for cause in run.blocking_causes if (command := cause["confirm"])}
             result.fixes = [cause["fix"] for cause in run.causes if cause["fix"]]
             result.scripts = try_scripts(lab.admin, reference, run.causes)
         report = Compliance.model_validate(run.report)
-        trial = Trial(failures, before, after, report, len(lab.admin.plan.regions), result.scripts)
-        result.exit, result.slowdown = trial.report.run.exit, round(result.seconds / healthy_seconds, 2)
+        trial = Trial(failures, before, after, report, len(lab.admin.plan.regions), result.scripts, len(noise))
+        result.exit, result.slowdown = trial.report.run.exit, round(result.seconds / healthy.seconds, 2)
         result.named, result.broken = named_failures(trial), broken_properties(trial)
-        store_trial(trial, lab.save_evidence(run, name, run.blocking) / RECORDING)
+        result.positions = [position_of(failure, report) for failure in failures]
+        store_trial(trial, lab.save_evidence(run, name + "+noise" * bool(noise), run.blocking) / RECORDING)
+        if result.exit and not noise and all(result.positions):
+            _try_undo(
+                lab, result, [report.edits[position - 1].undo for position in filter(None, result.positions)], options
+            )
     except FaultError as error:
         result.broken = [f"error: {' '.join(str(error).split())}"]
     finally:
@@ -211,6 +250,23 @@ def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Iterator[Res
             print(f"the lab has not recovered from {name}: {error}", file=sys.stderr, flush=True)
             lab.reusable = False
     yield result
+
+
+def _try_undo(lab: TrialLab, result: Result, scripts: Sequence[str], options: Sequence[str]) -> None:
+    """Apply the undo of each planted change as it is printed, and run the suites again. Raises FaultError."""
+    if not all(scripts):
+        result.broken.append("undo: the report has none")
+        return
+    for script in scripts:
+        RunPrinted(script).apply(lab.admin)
+    with suppress(FaultError):  # the run then shows what is missing
+        lab.admin.wait_healthy(HEAL_TIMEOUT)
+        await_database(lab.admin)
+    run = lab.run_suites(*options)
+    result.undo = run.report["run"]["exit"]
+    if result.undo:
+        result.broken.append(f"undo: the next run fails with {', '.join(run.blocking)}")
+        lab.save_evidence(run, f"{result.name}+undo", run.blocking)
 
 
 def _run_trials(options: argparse.Namespace, scratch: Path, log: Path) -> Iterator[Result]:
@@ -230,17 +286,23 @@ def _run_trials(options: argparse.Namespace, scratch: Path, log: Path) -> Iterat
                     return
                 if unknown := {part for name in options.failure or () for part in name.split("+")} - set(failures):
                     raise ValueError(f"unknown failure {', '.join(sorted(unknown))}; see --list")
-                alone = (entry for entry in earlier if entry["profile"] == lab.profile and "+" not in entry["name"])
+                alone = (
+                    entry
+                    for entry in earlier
+                    if entry["profile"] == lab.profile and "+" not in entry["name"] and not entry.get("noise")
+                )
                 exits = {entry["name"].partition(".")[2]: entry["exit"] for entry in alone}
                 queue = deque(options.failure or draw(failures, exits, options))
             with lab.as_user():
                 start = time.monotonic()
-                if blocking := lab.run_suites(*WORKERS).blocking:
-                    raise FaultError(f"the run without a failure did not pass: {blocking}")
-                healthy_seconds = time.monotonic() - start
-                print(f"a run without a failure takes {healthy_seconds:.0f} s", flush=True)
+                if (run := lab.run_suites(*WORKERS)).blocking:
+                    raise FaultError(f"the run without a failure did not pass: {run.blocking}")
+                healthy = Healthy(run.folder, time.monotonic() - start)
+                lab.save_evidence(run, "baseline", ())
+                print(f"a run without a failure takes {healthy.seconds:.0f} s", flush=True)
                 while queue and lab.reusable:
-                    yield from _run_trial(lab, queue.popleft(), healthy_seconds)
+                    noise = [failures[name] for name in draw_noise(failures, exits, queue[0], options)]
+                    yield from _run_trial(lab, queue.popleft(), healthy, noise)
         if options.lab and not lab.reusable:
             raise FaultError(f"take lab {options.lab} down, and start it again")
 
@@ -255,6 +317,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--seed", default="1", help="of the draw")
     parser.add_argument("--edits", action="store_true", help="draw wrong edits of one field, and no other failure")
     parser.add_argument("--pairs", action="store_true", help="combine failures that have failed the gate alone")
+    parser.add_argument("--noise", type=int, default=0, metavar="N", help="add N harmless edits to a harmful one")
     parser.add_argument("--failure", action="append", metavar="REGION.NAME", help="draw none; or A+B; repeatable")
     parser.add_argument("--reports", type=Path, default=REPORTS, metavar="DIR", help="default: reports/")
     parser.add_argument("--list", action="store_true", help="list the failures and exit")

@@ -49,6 +49,7 @@ class Trial:
     """A run during planted failures, with its report and the lab's health as measured before and after it.
 
     The report is judged only by what both measurements agree on. `scripts` are its scripts, as they ran afterwards.
+    `noise` is the number of harmless edits that were planted too.
     """
 
     failures: Sequence[Failure]
@@ -57,6 +58,7 @@ class Trial:
     report: Compliance
     members: int
     scripts: Sequence[ScriptTrial] = ()
+    noise: int = 0
 
     @property
     def causes(self) -> list[RootCauseEntry]:
@@ -101,12 +103,40 @@ def read_trial(recording: Path, report: Compliance) -> Trial:
 
 def broken_properties(trial: Trial) -> list[str]:
     """Return "PROPERTY: what was seen" for each way in which the trial's report misjudges the planted failures."""
-    return [*_gate(trial), *_causes(trial), *_advice(trial), *_harm(trial), *_answers(trial)]
+    return [*_gate(trial), *_causes(trial), *_advice(trial), *_harm(trial), *_answers(trial), *_changes(trial)]
 
 
 def named_failures(trial: Trial) -> list[str]:
     """Return the names of the planted failures that the report mentions as a root cause or as unobservable."""
     return [failure.name for failure in trial.failures if any(trial.names(failure, text) for text in trial.items)]
+
+
+def position_of(failure: Failure, report: Compliance) -> int | None:
+    """Return the position, from 1, of a failure's object among a report's changes; None if it is not among them."""
+    *_, resource, name = ["", "", *failure.path.split("/")]
+    for position, edit in enumerate(report.drift.edits or () if report.drift else (), start=1):
+        is_of_kind = resource.startswith(edit.kind.lower().removesuffix("y"))
+        if is_of_kind and (edit.region, edit.name.rpartition("/")[2]) == (failure.region, name):
+            return position
+    return None
+
+
+def _changes(trial: Trial) -> Iterator[str]:
+    edits = trial.report.drift.edits if trial.report.drift else None
+    planted = [failure for failure in trial.failures if failure.path and "/secrets/" not in failure.path]
+    if edits is None:
+        return
+    if edits and not (planted or trial.noise):
+        yield f"changes: nothing was edited, and the report has {edits[0]}"
+    for failure in planted if trial.report.run.exit else ():
+        position = position_of(failure, trial.report)
+        if position is None or position > (3 if trial.noise else len(planted)):
+            yield f"changes: {failure.name} is {f'number {position}' if position else 'not listed'}"
+            continue
+        old, _, new = failure.edit.partition(": ")[2].rpartition(" -> ")
+        shown = edits[position - 1].text.lower()
+        if failure.edit and new != "removed" and not (old.lower() in shown and new.lower() in shown):
+            yield f"changes: the first field is not the edited one: {shown}"
 
 
 def _gate(trial: Trial) -> Iterator[str]:

@@ -50,6 +50,7 @@ from meshproof.model.verdict import Finding, Outcome, Verdict
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.lab_options import KUBEADM
 from meshproof.provision.progress import NoProgress
+from meshproof.reporting.history.store import HISTORY
 from meshproof.reporting.model import TraceEntry
 from meshproof.scenarios.survival.experiments import experiments_for, plan_experiments
 from meshproof.storage.serialization import from_json
@@ -315,7 +316,8 @@ class TrialLab:
         code = self._run_pytest(arguments, output)
         if not (latest / "compliance.json").exists() or code not in (0, 1, 11):
             raise FaultError(f"pytest exited with {code}: {output.read_text(errors='replace')[-2000:]}")
-        # Renamed, so that the next run spends no time on drift.
+        # So that the next run has no baseline, unless it is given one.
+        shutil.rmtree(self._reports / HISTORY, ignore_errors=True)
         folder = latest.resolve().rename(self._reports / f"trial-{latest.resolve().name}")
         latest.unlink()
         return SuiteRun(folder, json.loads((folder / "compliance.json").read_text()), self._topology.plan.waivers)

@@ -102,7 +102,7 @@ def _around_difference(before: str, after: str) -> tuple[str, str]:
 
 
 def _shared_start(first: str, second: str) -> int:
-    return sum(takewhile(bool, map(str.__eq__, first, second)))
+    return sum(takewhile(bool, map(str.__eq__, first, second, strict=False)))
 
 
 def format_path(path: Path) -> str:

@@ -67,6 +67,7 @@ DEPLOYMENT = Kind("Deployment", "deployments", _APPS, Selection.NAMED)
 STATEFUL_SET = Kind("StatefulSet", "statefulsets", _APPS)
 DISRUPTION_BUDGET = Kind("PodDisruptionBudget", "poddisruptionbudgets", ("policy/v1",), layers=(Layer.HYGIENE,))
 INSTALLATION = Kind("Installation", "installations", ("operator.tigera.io/v1",), Selection.NAMED)
+CLUSTER_INFORMATION = Kind("ClusterInformation", "clusterinformations", _CALICO, Selection.NAMED)
 FELIX = Kind(
     "FelixConfiguration", "felixconfigurations", _CALICO, Selection.ALL, (Layer.CONTROL, *_DATA_PLANE, Layer.POLICY)
 )
@@ -104,7 +105,17 @@ WORKLOADS = (DAEMON_SET, DEPLOYMENT, STATEFUL_SET)
 KINDS = {
     (kind.group, kind.name): kind
     for kind in (
-        *(SERVICE, CONFIG_MAP, NODE, NAMESPACE, DISRUPTION_BUDGET, INSTALLATION, FELIX, NODE_CONFIG),
+        *(
+            SERVICE,
+            CONFIG_MAP,
+            NODE,
+            NAMESPACE,
+            DISRUPTION_BUDGET,
+            INSTALLATION,
+            CLUSTER_INFORMATION,
+            FELIX,
+            NODE_CONFIG,
+        ),
         *(*WORKLOADS, *CALICO_ROUTING, *POLICIES),
     )
 }
