@@ -63,6 +63,7 @@ nav:
       - reference/diagnosis.md
       - reference/advice.md
       - reference/drift.md
+      - reference/history.md
       - reference/metrics.md
       - reference/addons.md
       - reference/glossary.md

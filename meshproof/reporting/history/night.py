@@ -139,6 +139,8 @@ class Night(_Model):
         compliance = run.compliance
         info, gate, drift = compliance.run, compliance.gate, compliance.drift
         filters = gate.filters or gate.requested
+        if "filters" not in gate.model_fields_set and compliance.counts.get(Outcome.NOT_COVERED.value):
+            filters = filters or ("some checks",)  # in a run of version 0.1.0, only the verdicts show a filter
         changes = [f"{change.subject}: {change.before} -> {change.after}" for change in drift.changes] if drift else []
         causes = [cause for label, cause in compliance.causes.items() if not label.startswith("Advisory")]
         waivers = sorted(compliance.waivers, key=lambda waiver: waiver.status != "applied")

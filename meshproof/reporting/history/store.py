@@ -35,6 +35,8 @@ class History:
     `before` admits the runs that started up to that time. That includes its whole second, because two runs can start
     in one. So a run that passes its own start finds itself too: as UNFINISHED until its reports are written.
 
+    Use one instance for all searches of a run: it reads each record only once.
+
     Reading raises nothing. It writes the record of a finished folder that lacks one, if it can, and changes no folder.
 
     Attributes:
@@ -47,6 +49,7 @@ class History:
         self.environment = environment
         self.directory = reports / HISTORY / environment
         self.skipped: dict[Path, str] = {}
+        self._finished: dict[str, Night] = {}  # their records never change, and each search may need all of them
 
     def record(self, run: FinishedRun) -> None:
         """Add a run whose reports are written, unless it is a replay; delete needless copies. Raises OSError."""
@@ -152,6 +155,8 @@ class History:
                 yield from sorted(filter(None, map(read, names)), key=lambda night: night.order, reverse=True)
 
     def _read_record(self, name: str) -> Night | None:
+        if name in self._finished:
+            return self._finished[name]
         path = self.directory / f"{name}{RECORD}"
         try:
             night = Night.model_validate_json(path.read_bytes())
@@ -162,7 +167,7 @@ class History:
             self.skipped[path] = "written by a later version of meshproof" if is_later else "damaged"
         else:
             if night.id == name:
-                return night
+                return self._finished.setdefault(name, night) if night.end else night
             self.skipped[path] = "it is the record of another run"
         return None
 

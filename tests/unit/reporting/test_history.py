@@ -18,6 +18,7 @@ from meshproof.model.verdict import Outcome
 from meshproof.reporting.history import History, Night, list_environments, store
 from meshproof.reporting.history.schedule import Gap, Schedule
 from meshproof.reporting.loader import FinishedRun
+from meshproof.reporting.model import GateInfo
 from meshproof.reporting.writer import write_results
 from tests.cases.replays import judge_in_process
 from tests.paths import ROOT
@@ -102,6 +103,13 @@ def test_record_has_the_results_and_stays_small(game_day):
     assert survived == ["pods-us-east-1", "pods-us-east-2", "pods-us-west-1", "isolation-primary"]
     assert (night.downtime_s, night.proved_survival) == (23.651, False)
     assert len(night.model_dump_json(exclude_defaults=True)) < 8000
+
+
+def test_filtered_run_of_a_version_that_stored_no_filters_is_not_whole(game_day):
+    write_results(game_day, {})
+    gate = GateInfo(**game_day.compliance.gate.model_dump(exclude={"filters"}))
+    runs = (changed(game_day.compliance, gate=gate, counts={"not-covered": number}) for number in (0, 1))
+    assert [Night.of(replace(game_day, compliance=run)).is_whole for run in runs] == [True, False]
 
 
 def test_replay_is_no_history(game_day):
@@ -189,7 +197,7 @@ def test_old_folders_are_loaded_once_and_not_changed(run, history, monkeypatch):
     assert history.ids(store.RECORD) == set(runs) - {runs[1]}
     assert (ids(history), state()) == (runs[::-1], before)
     monkeypatch.setattr(store, "load_run", None)
-    assert ids(history) == runs[::-1]
+    assert ids(History(history.reports, "prod")) == runs[::-1]
 
 
 def test_edited_folder_does_not_become_the_baseline(run, history):
@@ -221,6 +229,7 @@ def test_unreadable_records_are_named_and_left_alone(run, history, listing):
     history.preserve(history.reports / cut.stem)
     last = run(4)
 
+    history = History(history.reports, "prod")
     assert ids(history) == [last, copied.stem, cut.stem, first.stem]  # two of them from their folders
     assert listing().splitlines()[-3:] == [
         f"skipped {copied}: it is the record of another run",
