@@ -14,10 +14,10 @@ import click
 from meshproof.cli.output import json_option
 from meshproof.judge.answers import Answer
 from meshproof.model.formatting import escape_controls, format_list, on_one_line, pluralize
-from meshproof.provision.provider import resolve_environment
 from meshproof.reporting.errors import ReportError
 from meshproof.reporting.history import History, Night, list_environments
 from meshproof.reporting.history.schedule import Gap, Schedule
+lazy from meshproof.provision.environment.file import load_environment
 
 _DEFAULT_RUNS = 30
 _SCHEDULE_RUNS = 30
@@ -88,8 +88,8 @@ def _choose(given: str | None, reports: Path) -> str:
     names = format_list(known, len(known))
     if given is None:
         raise ReportError(f"{reports} has the history of {names}; name one: meshproof history {known[0]}")
-    is_file = given not in known and (Path(given).is_file() or given.partition(":")[0] == "lab")
-    name = resolve_environment(given).name if is_file else given
+    is_file = given not in known and Path(given).is_file()
+    name = load_environment(Path(given), kubeconfigs=False).name if is_file else given
     if name not in known:
         raise ReportError(f"{reports} has no history of {name}, only of {names}; check the name, or set --reports")
     return name
