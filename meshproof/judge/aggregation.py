@@ -3,7 +3,8 @@
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from meshproof.judge.diagnosis.missing_steps import InferredStep, with_inferred_step
+from meshproof.judge.diagnosis.evidence import Clue, with_clues
+from meshproof.judge.diagnosis.higher_tier import with_higher_tier
 from meshproof.judge.diagnosis.overlap import Topology
 from meshproof.judge.diagnosis.root_cause import (
     LocatedFinding,
@@ -23,6 +24,8 @@ from meshproof.model.subjects import Location
 from meshproof.model.verdict import Finding, Outcome, inconclusive, worst_outcome
 from meshproof.storage.selection import SelectedCheck
 
+_TRAFFIC_LOSS = "pod-traffic-loss"
+
 
 def aggregate_results(
     catalogue: Catalogue,
@@ -37,7 +40,7 @@ def aggregate_results(
     requested: Sequence[str] = (),
     topology: Topology | None = None,
     losses: Sequence[TracedLoss] = (),
-    steps: Sequence[InferredStep] = (),
+    steps: Sequence[Clue] = (),
 ) -> RunResults:
     """Combine the selected checks and their results into one result per requirement.
 
@@ -53,7 +56,7 @@ def aggregate_results(
         requested: the values of `--requirement`, unless paths on the command line may exclude their checks.
         topology: None if the clusters are unknown.
         losses: where the traces of the failed flows lose packets.
-        steps: the steps of the set-up that measurements suggest to be missing.
+        steps: the causes that several fact families show together, the most certain first.
     """
     results = _results_by_requirement(catalogue, selected, phase_results, lost=lost, fleet=fleet, problem=problem)
     omitted = [check for check in deselected if check.requirement in results]
@@ -69,6 +72,8 @@ def aggregate_results(
     violated = _divide_violations(catalogue, rows, topology, losses, steps)
     linked = tuple(_with_causes(row, violated, topology) for row in rows)
     causes = find_root_causes(violated)
+    if fleet:
+        causes = tuple(with_higher_tier(cause, catalogue, rows, fleet.tier) for cause in causes)
     links = tuple(dict.fromkeys(describe_links(violated)))
     return RunResults(linked, next(iter(causes), None), catalogue.questions, other_causes=causes[1:], links=links)
 
@@ -163,17 +168,17 @@ def _divide_violations(
     rows: Sequence[RequirementResult],
     topology: Topology,
     losses: Sequence[TracedLoss],
-    steps: Sequence[InferredStep],
+    steps: Sequence[Clue],
 ) -> list[Violation]:
     """Return the violations, divided into the parts that can have different causes."""
     outcomes = {row.requirement.id: row.verdict for row in rows}
-    findings = {
-        catalogue.with_controls(row.requirement, outcomes): [
-            with_inferred_step(row.requirement.id, violation, steps) for violation in _violations(row)
-        ]
-        for row in rows
-        if row.verdict is Outcome.VIOLATED
-    }
+    # What has a working spare can have only the effects that it would have if all probes had passed.
+    with_traffic = outcomes | dict.fromkeys(catalogue.failure_modes[_TRAFFIC_LOSS].controls, Outcome.MET)
+    findings = {}
+    for row in (row for row in rows if row.verdict is Outcome.VIOLATED):
+        found = [with_clues(row.requirement.id, violation, steps) for violation in _violations(row)]
+        has_spare = all(located.finding.has_spare for located in found)
+        findings[catalogue.with_controls(row.requirement, with_traffic if has_spare else outcomes)] = found
     return divide_findings(findings, topology, losses)
 
 

@@ -1,17 +1,21 @@
 """Read from a run's facts what the diagnosis needs beside the results. Facts that are missing count as empty."""
 
 from meshproof.judge.diagnosis.contradictions import Contradiction, MeshFacts, find_contradictions
-from meshproof.judge.diagnosis.missing_steps import InferredStep, RegionTraffic
+from meshproof.judge.diagnosis.denied_queries import find_denied_queries
+from meshproof.judge.diagnosis.evidence import Clue
+from meshproof.judge.diagnosis.missing_steps import RegionTraffic
 from meshproof.judge.diagnosis.policy_disagreements import find_disagreements
 from meshproof.judge.diagnosis.traced_losses import TracedLoss, traced_losses
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import (
     Addressing,
+    Dns,
     Enforcement,
     Federation,
     Forwarding,
     Inventory,
     MeshConfiguration,
+    Paths,
     Policies,
     ReachabilityMatrix,
     Routing,
@@ -32,10 +36,16 @@ def losses_of(facts: FactReader) -> list[TracedLoss]:
     return list(traced_losses((facts.read(TRACES, Traces) or Traces()).traces))
 
 
-def infer_steps(plan: Plan, facts: FactReader) -> list[InferredStep]:
-    """Return the steps of the set-up that the measurements suggest to be missing."""
+def infer_steps(plan: Plan, facts: FactReader) -> list[Clue]:
+    """Return the policies that deny failed queries, then the steps of the set-up that seem to be missing."""
+    clues: list[Clue] = []
+    if policies := facts.read("policies", Policies):
+        paths, dns = facts.read("paths", Paths) or Paths((), ()), facts.read("dns", Dns) or Dns()
+        # NET-POL-022 reports invalid policy objects.
+        with ignore_errors("evaluating policy for the failed queries", ValueError, TypeError, LookupError):
+            clues.append(find_denied_queries(plan, policies, paths, dns))
     configuration = facts.read("configuration", MeshConfiguration)
-    return RegionTraffic(
+    traffic = RegionTraffic(
         plan,
         inventory_of(facts),
         facts.read("reachability", ReachabilityMatrix) or ReachabilityMatrix((), (), ()),
@@ -43,7 +53,8 @@ def infer_steps(plan: Plan, facts: FactReader) -> list[InferredStep]:
         facts.read("underlay", Underlay) or Underlay(),
         losses_of(facts),
         configuration.peerings if configuration else (),
-    ).infer_steps()
+    )
+    return [*clues, *traffic.infer_steps()]
 
 
 def find_all_contradictions(plan: Plan, facts: FactReader) -> tuple[Contradiction, ...]:

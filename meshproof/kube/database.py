@@ -13,6 +13,20 @@ STATEFUL_SET = "StatefulSet"
 STATELESS_CONTROLLERS = ("Job", "ReplicaSet", "DaemonSet")
 """The controllers whose pods are no database nodes. Init jobs and clients often have the database's labels."""
 
+PROXIES = frozenset({"istio-proxy", "linkerd-proxy", "kuma-sidecar", "consul-dataplane", "envoy-sidecar"})
+"""The names of the containers that service meshes inject."""
+
+AMBIENT = "ambient.istio.io/redirection"
+"""Istio sets this annotation to "enabled" on a pod whose traffic it redirects without a sidecar."""
+
+
+def proxy_of(pod: KubeObject) -> str:
+    """Return the name of the service mesh's proxy through which a pod's traffic passes; "" if there is none."""
+    if (pod["metadata"].get("annotations") or {}).get(AMBIENT) == "enabled":
+        return "ztunnel"
+    containers = (*pod["spec"]["containers"], *(pod["spec"].get("initContainers") or ()))
+    return next((container["name"] for container in containers if container.get("name") in PROXIES), "")
+
 
 def list_database_pods(cluster: Cluster, database: DatabasePlan) -> list[KubeObject]:
     """Return a cluster's database pods, including terminating ones, in ordinal or name order. Raises ApiError."""

@@ -188,6 +188,13 @@ def extend_location(subject: str, *about: object) -> Subject:
     return Subject(subject, subject, *about)
 
 
+def towards(subject: str, region: str) -> Subject:
+    """Return a subject with the same text that is the path from its places to a region."""
+    path = Subject(subject, subject)
+    path.location = replace(path.location, targets=(Place(region),))
+    return path
+
+
 def locate(subject: object) -> Location:
     """Return the location of a finding's subject. That of plain text is empty, which means any place."""
     return subject.location if isinstance(subject, Subject) else _ANYWHERE

@@ -153,6 +153,7 @@ class Finding:
         unplanned: set if the observed state would be correct in a mesh with one more region than the file declares.
         lacks: the other region for which the subject lacks something, if the subject does not refer to that region.
         concerns_file: it is about the environment file itself, so no other finding explains it.
+        has_spare: another session between the same clusters works, so it explains no lost traffic.
         decision: set by the run, in `meshproof.model.decision`.
     """
 
@@ -175,6 +176,7 @@ class Finding:
     unplanned: Unplanned | None = None
     lacks: str = ""
     concerns_file: bool = False
+    has_spare: bool = False
     decision: Decision | None = field(default=None, compare=False)
 
     def __post_init__(self) -> None:

@@ -289,8 +289,8 @@ def _violation_sentence(row: RequirementResult, basis: Basis, run: _Run) -> str:
     if identifier == BETWEEN_CLUSTERS and (partition := describe_partition(regions, run.measured.pairs)):
         return partition
     locations = [located.location for located in findings]
-    if identifier == NAMES:  # a subject has the name's region first, but the fault shows in the region that asks
-        locations = [replace(location, places=location.places[-1:]) for location in locations]
+    if identifier == NAMES:  # the fault shows in the region that asks
+        locations = [replace(location, targets=()) for location in locations]
     where = describe_locations(locations)
     return f"{sentence}, {where}" if where else sentence
 

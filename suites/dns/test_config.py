@@ -55,6 +55,7 @@ from meshproof.analysis.dns.zones import (
     describe_dns_response,
     domain_owner,
     namespace_of,
+    query_ref,
     zone_namespace,
     zone_of,
     zone_ref,
@@ -693,9 +694,11 @@ def _owners(dns: Dns, target: tuple[IPv4Address, int], client_region: str) -> se
     return {client_region} if client_region in regions else regions
 
 
-def _describe_wrong_upstream(dns: Dns, target: tuple[IPv4Address, int]) -> str:
+def _describe_wrong_upstream(dns: Dns, owner: str, target: tuple[IPv4Address, int]) -> str:
     address, port = target
     owners = sorted({frontend.region for frontend in dns.frontends if (frontend.address, frontend.port) == target})
+    if owners == [owner]:  # only a ClusterIP of the right region is unusable
+        return f"it is a ClusterIP of {owner}, which other clusters cannot reach (cni.services_routed is false)"
     if owners:
         return f"the address belongs to the DNS of {format_list(owners)}"
     ports = sorted({frontend.port for frontend in dns.frontends if frontend.address == address})
@@ -858,7 +861,8 @@ class _RemoteZone:
             if address.violations:
                 found.violations += (self._with_upstream_advice(wrong, target) for wrong in address.violations)
                 continue
-            query = _check_direct_query(path, rule.forward, direct.get((self.client, target), []))
+            sent = query_ref(path, self.client, self.owner)
+            query = _check_direct_query(sent, rule.forward, direct.get((self.client, target), []))
             if self._is_closed_node_port(rule.forward):
                 query.violations = [
                     replace(
@@ -888,11 +892,11 @@ class _RemoteZone:
             return Findings()
         pods = {server.address for server in self.dns.servers if server.region == self.owner}
         if target[0] in pods and not usable.isdisjoint(forward.targets):
-            return Findings(remarks=[f"{path}: {_describe_wrong_upstream(self.dns, target)}"])
+            return Findings(remarks=[f"{path}: {_describe_wrong_upstream(self.dns, self.owner, target)}"])
         if _may_be_load_balancer(self.dns, self.owner, target[0]):
             return Findings()
         expected = f"a DNS address of {self.owner}: {format_list(map(_format_target, sorted(usable)))}"
-        observed = _describe_wrong_upstream(self.dns, target)
+        observed = _describe_wrong_upstream(self.dns, self.owner, target)
         if not _is_cluster_address(self.dns, target[0]) and _is_silent(self.dns, target):
             observed = "the upstream does not answer, and no Service describes it"
         return Findings(violations=[Finding(path, expected, observed)])

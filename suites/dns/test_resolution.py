@@ -8,7 +8,7 @@ from ipaddress import IPv4Address
 
 from meshproof import ClusterRef, NodeRef, ObjectRef, PathRef, RegionRef, Subject, requirement
 from meshproof.analysis.dns.forwarding import server_corefiles, untested_without_zones
-from meshproof.analysis.dns.zones import DEFINITIVE_RCODES, describe_dns_response, headless_name, zone_of
+from meshproof.analysis.dns.zones import DEFINITIVE_RCODES, describe_dns_response, headless_name, query_ref, zone_of
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.reachability.localization import check_samples, describe_samples
 from meshproof.analysis.reachability.propagation import describe_propagation, stale_followers, undecided_followers
@@ -831,12 +831,12 @@ def _failed_queries(dns: Dns, *purposes: QueryPurpose, protocol: ProbeProtocol =
 
 
 def _query(response: DnsResponse) -> Subject:
-    regions = filter(None, (response.source.region, response.region))
-    return Subject(f"{response.name}, queried from {response.source.region}", *map(RegionRef, regions))
+    client = response.source.region
+    return query_ref(f"{response.name}, queried from {client}", client, response.region)
 
 
 def _names(what: str, owner: str, client: str) -> Subject:
-    return f"{what} of " + RegionRef(owner) + ", queried from " + RegionRef(client)
+    return query_ref(f"{what} of {owner}, queried from {client}", client, owner)
 
 
 def _group_deviations(deviations: Iterable[Deviation], what: str) -> list[Finding]:

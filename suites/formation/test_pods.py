@@ -119,7 +119,7 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
     unready = {region: list(_unready_findings(plan, workloads, database, region)) for region in regions}
     endpoints = _check_health_endpoints(workloads, database, unready)
     unhealthy = [*chain.from_iterable(unready.values()), *endpoints.violations]
-    remarks = [*_repeated_health_checks(database), *_closed_endpoints(plan)]
+    remarks = [*_repeated_health_checks(database), *_closed_endpoints(plan), *_proxy_remarks(workloads)]
     if database_of(plan).engine == COCKROACHDB:
         remarks += _recovery_remarks(workloads)
     statuses = format_groups(((response.path, response.status) for response in database.health), "HTTP")
@@ -166,6 +166,14 @@ def _health_gaps(plan: Plan, database: Database) -> list[Finding]:
         if (member.region, member.pod) not in probed and is_http_open(plan, member.region):
             gaps.append(Finding(str(member), "a health check result", "not probed"))
     return gaps
+
+
+def _proxy_remarks(workloads: Workloads) -> Iterator[str]:
+    for proxy, regions in grouped((pod.proxy, pod.region) for pod in workloads.pods if pod.proxy).items():
+        yield (
+            f"in {format_list(dict.fromkeys(regions))}, the database's pods are in a service mesh ({proxy}), "
+            "so their traffic does not take the path that the probes verify"
+        )
 
 
 def _recovery_remarks(workloads: Workloads) -> Iterator[str]:
@@ -229,6 +237,7 @@ def _unready_findings(plan: Plan, workloads: Workloads, database: Database, regi
     is_new = _is_new_database(plan, workloads, database)
     for pod in down:
         finding = _with_exit_code(plan, pod.problem, _pod_finding(subject, pod, database))
+        finding = _with_proxy(workloads, pod, finding)
         yield with_setup_step(plan, workloads, pod, finding, is_new=is_new)
     if down and desired in (0, planned):
         return
@@ -292,6 +301,15 @@ def _with_exit_code(plan: Plan, problem: Problem, finding: Finding) -> Finding:
         return finding
     cause = f"{problem.message}; in CockroachDB, that code means {EXIT_CODES[problem.exit_code]}"
     return replace(finding, cause=cause, advice=_CHECK_DISK if problem.exit_code == DISK_FULL else finding.advice)
+
+
+def _with_proxy(workloads: Workloads, down: Down, finding: Finding) -> Finding:
+    """Return the finding for a pod that runs but is not Ready with its service mesh, if any, as the first check."""
+    proxy = next((pod.proxy for pod in workloads.pods if (pod.region, pod.name) == (down.region, down.name)), "")
+    if not (proxy and finding.state is State.NOT_READY and isinstance(finding.advice, NextCheck)):
+        return finding
+    text = f"Its traffic passes through {proxy}: check whether that service mesh lets it reach the other members."
+    return replace(finding, advice=replace(finding.advice, text=f"{text} {finding.advice.text}"))
 
 
 def _is_new_database(plan: Plan, workloads: Workloads, database: Database) -> bool:

@@ -6,7 +6,7 @@ names no namespace selects that of its policy, or every namespace if the policy 
 
 import json
 import re
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address
@@ -15,16 +15,16 @@ from typing import Any
 
 from meshproof import Finding, ObjectRef, Plan, Verdict, conclude, gap_findings, not_applicable, requirement
 from meshproof.analysis.policy.cilium import parse_cilium_selector
-from meshproof.analysis.policy.conformance.observed import database_endpoints, database_pods, intent_of, planned_pod
+from meshproof.analysis.policy.conformance.idle_rules import IdleRules
+from meshproof.analysis.policy.conformance.observed import database_endpoints, database_pods, intent_of
 from meshproof.analysis.policy.decide import dead_rules
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities
 from meshproof.analysis.policy.model import DeadRule, Endpoint, EndpointKind, PolicySnapshot
 from meshproof.analysis.policy.read import ApiObject, snapshot_of
-from meshproof.analysis.policy.selection import selected_directions
 from meshproof.analysis.policy.selectors.label_selector import LabelOperator, Selector, matches
 from meshproof.model.availability import quoted
 from meshproof.model.facts import Admission, Policies, PolicyObject
-from meshproof.model.formatting import format_list
+from meshproof.model.formatting import format_list, grouped
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import DATABASE, regions_by_mesh_name
 from meshproof.model.suggestions import did_you_mean
@@ -65,9 +65,9 @@ def test_selectors_are_satisfiable(plan: Plan, policies: Policies) -> Verdict:
         what="policies",
         measured=format_groups((policy.cluster, policy.name) for policy in snapshot.policies),
         violations=_findings(
-            plan, snapshot, (rule for rule in dead if rule.reason in _UNSATISFIABLE), "a selector that can match"
+            plan, policies, (rule for rule in dead if rule.reason in _UNSATISFIABLE), "a selector that can match"
         ),
-        gaps=[*gap_findings(policies.gaps, "objects"), *_evaluation_gaps(plan, snapshot, dead)],
+        gaps=[*gap_findings(policies.gaps, "objects"), *_evaluation_gaps(plan, policies, dead)],
         remarks=[
             f"{rule.cluster}: {rule.rule} has no effect: {rule.explanation}"
             for rule in dead
@@ -93,10 +93,10 @@ def test_every_selector_matches_something(plan: Plan, policies: Policies) -> Ver
         examined=len(snapshot.policies) if policies.endpoints else 0,
         what="policies",
         measured=f"evaluated against {len(policies.endpoints)} pods in {len(policies.namespaces)} namespaces",
-        violations=_findings(plan, snapshot, unmatched, "selectors that match something"),
+        violations=_findings(plan, policies, unmatched, "selectors that match something"),
         gaps=[
             *gap_findings(policies.gaps, "objects", "endpoints", "namespaces"),
-            *_evaluation_gaps(plan, snapshot, dead),
+            *_evaluation_gaps(plan, policies, dead),
         ],
         reference_gaps=gap_findings(policies.gaps, *inputs) if unmatched else (),
         remarks=_describe_omitted(policies),
@@ -175,37 +175,23 @@ def _unmatched_with_test_pods(plan: Plan, snapshot: PolicySnapshot, namespace: s
     return [rule for rule in dead if rule.reason in _UNMATCHED]
 
 
-def _evaluation_gaps(plan: Plan, snapshot: PolicySnapshot, dead: Iterable[DeadRule]) -> Iterator[Finding]:
+def _evaluation_gaps(plan: Plan, policies: Policies, dead: Iterable[DeadRule]) -> Iterator[Finding]:
     return _findings(
-        plan, snapshot, (rule for rule in dead if rule.reason == "invalid"), "a policy that can be evaluated"
+        plan, policies, (rule for rule in dead if rule.reason == "invalid"), "a policy that can be evaluated"
     )
 
 
-def _findings(plan: Plan, snapshot: PolicySnapshot, dead: Iterable[DeadRule], expected: str) -> Iterator[Finding]:
+def _findings(plan: Plan, policies: Policies, dead: Iterable[DeadRule], expected: str) -> Iterator[Finding]:
     """Yield findings for the `dead` policy rules, which have no effect: one per policy and explanation."""
-    by_policy: defaultdict[tuple[str, str, str], list[str]] = defaultdict(list)
-    for dead_rule in dead:
-        policy, rule = _split_path(dead_rule.rule)
-        by_policy[dead_rule.cluster, policy, dead_rule.explanation].append(rule)
-    for (cluster, policy, explanation), rules in by_policy.items():
+    idle = IdleRules(plan, policies)
+    by_policy = grouped(((rule.cluster, _split_path(rule.rule)[0], rule.explanation), rule) for rule in dead)
+    for (cluster, policy, explanation), group in by_policy.items():
+        rules = [_split_path(rule.rule)[1] for rule in group]
         prefix = f"{format_list(rules)}: " if all(rules) else ""
         cause = "the rule never matches, so its traffic falls to other rules or the default deny" if prefix else None
-        # A policy that selects nothing may have been meant for the database; one that selects other pods was not.
-        is_for_others = bool(prefix) and not _selects_mesh_pods(plan, snapshot, cluster, policy)
-        effects = ("NET-FLOW-001", "NET-FLOW-002") if is_for_others else None
+        # A policy that selects nothing may have been meant for any pod and any flow.
+        effects = idle.effects(group) if prefix else None
         yield Finding(ObjectRef(cluster, policy), expected, f"{prefix}{explanation}", cause=cause, effects=effects)
-
-
-def _selects_mesh_pods(plan: Plan, snapshot: PolicySnapshot, cluster: str, path: str) -> bool:
-    """Return whether a policy applies to the database, to a pod of another declared role or to cluster DNS."""
-    intent = intent_of(plan)
-    wanted = [{"k8s-app": "kube-dns"}, *(dict(role.labels) for role in intent.roles)]
-    pods = [planned_pod(plan, cluster)]
-    for pod in snapshot.endpoints:
-        if pod.cluster == cluster and any(labels.items() <= pod.labels.items() for labels in wanted):
-            pods.append(pod)
-    policies = [policy for policy in snapshot.policies if (policy.cluster, policy.path) == (cluster, path)]
-    return any(selected_directions(snapshot, policy, pod) for policy, pod in product(policies, pods))
 
 
 def _split_path(rule: str) -> tuple[str, str]:

@@ -124,6 +124,7 @@ requirements:
       are not routed by design, correct `cni.services_routed` in the environment file.
     layer: service
     end_to_end: true
+    per_path: true
     symptom_of: [pod-traffic-loss]
     # Only from the layer of availability, if kube-proxy is down.
     causes: [dns-failure, NET-POD-022, NET-POL-009]

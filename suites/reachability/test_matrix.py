@@ -45,7 +45,7 @@ def test_pods_reach_each_other_across_clusters(
 
 @requirement("NET-POD-004")
 def test_no_snat_across_clusters(plan: Plan, reachability: ReachabilityMatrix, inventory: Inventory) -> Verdict:
-    return check_each_family(plan, reachability, partial(check_source_preserved, inventory))
+    return check_each_family(plan, reachability, lambda matrix, _: check_source_preserved(inventory, matrix))
 
 
 @requirement("NET-POD-006", skip_if=[skips.SINGLE_NODES])
@@ -71,13 +71,16 @@ def _with_paths(verdict: Verdict, matrix: ReachabilityMatrix, scope: ProbeScope)
 
 
 def check_each_family(
-    plan: Plan, matrix: ReachabilityMatrix, evaluate: Callable[[ReachabilityMatrix], Verdict]
+    plan: Plan, matrix: ReachabilityMatrix, evaluate: Callable[[ReachabilityMatrix, ReachabilityMatrix | None], Verdict]
 ) -> Verdict:
-    """Evaluate IPv4 and, with dual stack, IPv6; return the worse verdict, with the findings of both."""
-    ipv4 = evaluate(matrix)
+    """Evaluate IPv4 and, with dual stack, IPv6; return the worse verdict, with the findings of both.
+
+    `evaluate` gets the matrix of one family, and that of the other if there is one.
+    """
+    ipv4 = evaluate(matrix, matrix.ipv6)
     if not plan.dual_stack:
         return ipv4
-    ipv6 = evaluate(matrix.ipv6 or ReachabilityMatrix((), (), ()))
+    ipv6 = evaluate(matrix.ipv6 or ReachabilityMatrix((), (), ()), matrix)
     ipv6 = replace(ipv6, findings=_mark(ipv6.findings), gaps=_mark(ipv6.gaps))
     worse, better = sorted((ipv4, ipv6), key=lambda verdict: -verdict.outcome.rank)
     gaps = (*_gaps(ipv4), *_gaps(ipv6))
@@ -101,9 +104,11 @@ def _gaps(verdict: Verdict) -> tuple[Finding, ...]:
     return verdict.gaps if verdict.outcome is Outcome.VIOLATED else verdict.findings
 
 
-def check_between_clusters(plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix) -> Verdict:
+def check_between_clusters(
+    plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix, other_family: ReachabilityMatrix | None = None
+) -> Verdict:
     """Verify pod connectivity between the nodes of different clusters (NET-POD-002)."""
-    view = MatrixView(matrix)
+    view = MatrixView(matrix, other_family)
     tallies = [view.tally(protocol, ProbeScope.BETWEEN_CLUSTERS) for protocol in ProbeProtocol]
     gaps = [*gap_findings([*inventory.gaps, *matrix.gaps]), *view.agent_gaps()]
     gaps += _nodes_without_probe_pod(plan, inventory, matrix)
@@ -140,10 +145,12 @@ def _has_node_pairs(region: RegionPlan, matrix: ReachabilityMatrix) -> bool:
     return region.node_count > 1 and not has_shrunk
 
 
-def check_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
+def check_inside_clusters(
+    plan: Plan, matrix: ReachabilityMatrix, other_family: ReachabilityMatrix | None = None
+) -> Verdict:
     """Verify pod connectivity between the nodes of each cluster (NET-POD-006)."""
     expected = "pods on different nodes of one cluster reach each other over TCP and UDP"
-    view = MatrixView(matrix)
+    view = MatrixView(matrix, other_family)
     tallies = [view.tally(protocol, ProbeScope.INSIDE_CLUSTER) for protocol in ProbeProtocol]
     probed = {view.regions[source] for tally in tallies for source in set(tally.probes.source)}
     return conclude(

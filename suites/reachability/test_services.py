@@ -5,6 +5,7 @@ from ipaddress import IPv4Address
 
 from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_findings, not_tested, requirement
 from meshproof.analysis.availability import down_finding
+from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.reachability.propagation import describe_propagation, stale_followers, undecided_followers
 from meshproof.analysis.routing.settings import pool_without_snat
 from meshproof.model.advice import NextCheck
@@ -14,7 +15,7 @@ from meshproof.model.facts import Addressing, EgressProbe, Inventory, Paths, Pro
 from meshproof.model.facts.findings import OUTCOME_TEXT, describe_endpoint
 from meshproof.model.formatting import NodeKey, format_list, group_by_location, missing_region_gaps
 from meshproof.model.measurements import format_groups, format_values
-from meshproof.model.subjects import NodeRef
+from meshproof.model.subjects import NodeRef, Traffic, extend_location
 from meshproof.model.verdict import Outcome, Setting
 from meshproof.suites import skips
 
@@ -25,6 +26,9 @@ _SERVICE_ROUTES = "NET-ROUTE-011"
 
 _NODE_NETWORK = "NET-UNDR-006"
 """The requirement of which a kube-proxy that is down can be a symptom. kube-proxy does not use the pod network."""
+
+_PARTLY_ANSWERED = "another query to that address was answered, so one DNS pod fails, or a filter drops a protocol"
+_CHECK_DNS_PODS = NextCheck("Query each DNS pod behind that address, and check the packet filters on the way.")
 
 
 @requirement("NET-POD-008")
@@ -52,7 +56,7 @@ def _check_routed_services(plan: Plan, paths: Paths) -> Verdict:
         violations=[
             *_stale_nodes(plan, paths),
             *(_untranslated_reply(probe) for probe in failing if probe.other_sender),
-            *_unanswered_queries(failing),
+            *_unanswered_queries(conclusive),
             *_answers_from_wrong_cluster(conclusive),
         ],
         gaps=[
@@ -64,26 +68,38 @@ def _check_routed_services(plan: Plan, paths: Paths) -> Verdict:
     )
 
 
-def _unanswered_queries(failing: Sequence[ServiceProbe]) -> Iterator[Finding]:
+def _unanswered_queries(conclusive: Sequence[ServiceProbe]) -> Iterator[Finding]:
+    failing = [probe for probe in conclusive if probe.outcome is not ProbeOutcome.OPEN]
+    answered = {(describe_endpoint(probe.source), _target(probe)) for probe in conclusive if probe not in failing}
     failed = {
         (
             describe_endpoint(probe.source),
             (
-                RegionRef(probe.target_region) + f" ({probe.address}:53)",
-                f"{OUTCOME_TEXT[probe.outcome]} over {probe.protocol.value.upper()}",
+                _target(probe),
+                probe.outcome,
+                probe.protocol.name,
             ),
         ): probe.detail
         for probe in failing
         if not probe.other_sender
     }
     for sources, failures in group_by_location(failed):
-        for target, problem in failures:
+        for target, outcome, protocol in failures:
+            path = PathRef(format_list(sorted(sources)), "kube-dns of " + target)
+            cause = "no route to the remote service CIDR, or no remote node performs DNAT for the ClusterIP"
+            if all((source, target) in answered for source in sources):
+                cause = _PARTLY_ANSWERED
             yield Finding(
-                PathRef(format_list(sorted(sources)), "kube-dns of " + target),
+                extend_location(path, Traffic(protocol, DNS_PORT)),
                 "a DNS response",
-                problem,
-                cause="no route to the remote service CIDR, or no remote node performs DNAT for the ClusterIP",
+                f"{OUTCOME_TEXT[outcome]} over {protocol}",
+                cause=cause,
+                advice=_CHECK_DNS_PODS if cause == _PARTLY_ANSWERED else None,
             )
+
+
+def _target(probe: ServiceProbe) -> str:
+    return RegionRef(probe.target_region) + f" ({probe.address}:53)"
 
 
 def _answers_from_wrong_cluster(conclusive: Sequence[ServiceProbe]) -> Iterator[Finding]:
@@ -198,7 +214,7 @@ def _local_query_failures(conclusive: Sequence[ServiceProbe]) -> Iterator[Findin
             observed = OUTCOME_TEXT[probe.outcome]
             cause = "the node performs no DNAT for the ClusterIP, or cluster DNS is down"
             if (probe.source, probe.address) in answered:
-                cause = "another query to that address was answered, so one DNS pod fails, or a filter drops a protocol"
+                cause = _PARTLY_ANSWERED
             symptom_of = ""
         elif probe.answered_by not in ("", probe.source.region):
             observed = f"answered by the DNS of {probe.answered_by}"

@@ -362,7 +362,12 @@ def _connection_findings(
     filtered = {pair: via for pair, via in transit_only(plan, inventory, index.routing) if pair not in down}
     disconnected = down | filtered.keys()
     refutes = {pair: refuted_questions(plan, pair, disconnected) for pair in (*by_pair, *filtered)}
-    judged = (replace(finding, refutes=refutes[pair]) for pair, group in by_pair.items() for finding in group)
+    spare = {pair for pair in by_pair.keys() - disconnected if _has_working_session(index, pair)}
+    judged = (
+        replace(fault, refutes=refutes[pair], has_spare=pair in spare)
+        for pair, group in by_pair.items()
+        for fault in group
+    )
     yield from _group_findings(judged, inventory)
     for (local, remote), via in filtered.items():
         yield Finding(
@@ -385,6 +390,13 @@ def _pairs_without_session(index: _SessionIndex, pairs: Iterable[RegionPair]) ->
 def _has_no_session(index: _SessionIndex, pair: RegionPair) -> bool:
     nodes, peers = map(index.border_nodes, pair)
     return all(index.is_down(node, peer) or index.is_down(peer, node) for node, peer in product(nodes, peers))
+
+
+def _has_working_session(index: _SessionIndex, pair: RegionPair) -> bool:
+    def is_up(node: Node, peer: Node) -> bool:
+        return index.is_observed(node) and not index.is_down(node, peer)
+
+    return any(is_up(node, peer) and is_up(peer, node) for node, peer in product(*map(index.border_nodes, pair)))
 
 
 def _cluster_peerings(plan: Plan, index: _SessionIndex) -> Iterator[list[ExpectedSession]]:
@@ -550,6 +562,7 @@ class _SessionFault:
     refutes: tuple[str, ...] | None = None
     correction: Correction | None = None
     setting: Setting | None = None
+    has_spare: bool = False
 
 
 class _SessionIndex:
@@ -729,6 +742,7 @@ def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> li
             refutes=fault.refutes,
             correction=fault.correction,
             setting=fault.setting,
+            has_spare=fault.has_spare,
         )
         for fault, nodes in sorted(groups.items(), key=lambda group: (not group[0].misconfigured, -len(group[1])))
     ]

@@ -7,7 +7,7 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.model.facts import DnsResponse, ProbeOutcome
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, Plan
-from meshproof.model.subjects import ClusterRef, RegionRef, Subject
+from meshproof.model.subjects import ClusterRef, RegionRef, Subject, towards
 
 DEFINITIVE_RCODES = ("NOERROR", "NXDOMAIN")
 """Response codes that show that a query reached a server for the zone."""
@@ -62,6 +62,12 @@ def describe_dns_response(response: DnsResponse) -> str:
         return f"{response.code} ({response.detail})"
     addresses = f" {format_list(sorted(set(response.addresses)))}" if response.addresses else ""
     return f"{response.code}{addresses or (' without an address' if response.code == 'NOERROR' else '')}"
+
+
+def query_ref(text: str, client: str, owner: str) -> Subject:
+    """Return a finding's subject for queries from the region `client` for names of the region `owner`, if any."""
+    subject = Subject(text, RegionRef(client))
+    return subject if owner in ("", client) else towards(subject, owner)
 
 
 def zone_ref(plan: Plan, region: str, zone: str) -> Subject:

@@ -14,7 +14,7 @@ from meshproof.model.facts import NodePair, SampleKind, ServiceSample
 from meshproof.model.formatting import grouped, qualify_name
 from meshproof.model.plan import Plan
 from meshproof.model.statistics import binomial_tail, upper_bound
-from meshproof.model.subjects import LinkRef, ObjectRef, PathRef, RegionRef, locate
+from meshproof.model.subjects import LinkRef, ObjectRef, PathRef, RegionRef, locate, towards
 from meshproof.model.verdict import Finding
 
 SIGNIFICANCE = 0.001
@@ -148,7 +148,7 @@ def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Fi
     violations: list[Finding] = []
     remarks: list[str] = []
     broken_servers: set[str] = set()
-    for (region, kind, _), group in sorted(groups.items(), key=lambda pair: pair[0][1] is not SampleKind.SERVER):
+    for (region, kind, zone), group in sorted(groups.items(), key=lambda pair: pair[0][1] is not SampleKind.SERVER):
         if all(sample.failures - sample.delayed == sample.trials for sample in group):
             remarks.append(f"{region}: no positive control, so the nodes were not compared: {_describe(group[0])}")
             continue
@@ -172,7 +172,7 @@ def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Fi
             if len(clients) == sum(sample.target == target for sample in group) > 1:
                 cause = "that server, or one of its backends, is faulty or cannot reach its upstream"
                 advice = NextCheck("Read the logs of the pods behind this address, and check their nodes' filters.")
-                subject = ObjectRef(region, target)
+                subject = _to_zone(ObjectRef(region, target), zone)
                 observed = _describe(clients[0], target="it")
                 violations.append(Finding(subject, expected, observed, cause=cause, advice=advice))
                 broken_servers |= {region} if kind is SampleKind.SERVER else set()
@@ -180,10 +180,13 @@ def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Fi
                 cause = "a filter, packet loss or stale Service rules on this node"
                 advice = NextCheck("Check the node's filters and Service rules (`nft list ruleset`, `iptables-save`).")
                 for sample in clients:
-                    violations.append(
-                        Finding(qualify_name(sample.source), expected, _describe(sample), cause=cause, advice=advice)
-                    )
+                    node = _to_zone(qualify_name(sample.source), zone)
+                    violations.append(Finding(node, expected, _describe(sample), cause=cause, advice=advice))
     return violations, remarks
+
+
+def _to_zone(client: str, zone: str) -> str:
+    return towards(client, zone) if zone else client
 
 
 def regions_with_faulty_server(plan: Plan, samples: Iterable[ServiceSample]) -> set[str]:

@@ -119,10 +119,10 @@ def _only_ping_fails(tallies: Sequence[Tally]) -> set[Pair]:
 
 
 class MatrixView:
-    """Queries on a reachability matrix that the checks share."""
+    """Queries on a reachability matrix that the checks share. `other_family` has the same pods' other addresses."""
 
-    def __init__(self, matrix: ReachabilityMatrix) -> None:
-        self._matrix = matrix
+    def __init__(self, matrix: ReachabilityMatrix, other_family: ReachabilityMatrix | None = None) -> None:
+        self._matrix, self._other_family = matrix, other_family
         self.regions = [endpoint.region for endpoint in matrix.endpoints]
         self._on_host = [endpoint.on_host for endpoint in matrix.endpoints]
         healthy = {agent.endpoint for agent in matrix.agents if agent.loopback_ok and not agent.error}
@@ -353,6 +353,12 @@ class MatrixView:
                 "Look for a network policy or a firewall that drops new connections in this direction.",
             )
         nodes = {(self._key(source, node=True), self._key(target, node=True)) for source, target in pairs}
+        if nodes <= self._open_in_other_family:
+            own, other = ("IPv6", "IPv4") if self._matrix.endpoints[pairs[0][0]].ipv6_address else ("IPv4", "IPv6")
+            return _Hint(
+                f"only {own} fails: the pods of the same nodes connect over {other}",
+                f"Check the {own} routes, IP pools, forwarding (`sysctl`) and packet filters at both ends.",
+            )
         hosts_connect = {self._underlay[pair] for pair in nodes if pair in self._underlay}
         if hosts_connect == {False}:
             return _Hint(
@@ -374,6 +380,15 @@ class MatrixView:
         if hosts_connect == {True}:
             return _Hint("node-to-node probes succeed, so only pod traffic is lost")
         return _Hint()
+
+    @cached_property
+    def _open_in_other_family(self) -> set[tuple[NodeKey, NodeKey]]:
+        if (other := self._other_family) is None:
+            return set()
+        nodes = [(end.region, end.node) for end in other.endpoints]
+        scopes = (ProbeScope.INSIDE_CLUSTER, ProbeScope.BETWEEN_CLUSTERS)
+        pairs = (pair for scope in scopes for pair in other.select(scope, ProbeProtocol.TCP).open_pairs)
+        return {(nodes[source], nodes[target]) for source, target in pairs}
 
     def _node_without_traffic(self, failed: Collection[tuple[NodeKey, NodeKey]]) -> str:
         """Return the name of the one node that is in all `failed` pairs and has no working pod traffic; else "".

@@ -6,16 +6,10 @@ from collections.abc import Iterable, Iterator
 from meshproof.cli.draft.database import start_flag
 from meshproof.cli.draft.survey import Survey
 from meshproof.kube.cluster import KubeObject
-from meshproof.kube.database import command_of, database_container, service_selects
+from meshproof.kube.database import command_of, database_container, proxy_of, service_selects
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.plan import DatabasePlan
-
-PROXIES = frozenset({"istio-proxy", "linkerd-proxy", "kuma-sidecar", "consul-dataplane", "envoy-sidecar"})
-"""The names of the containers that service meshes inject."""
-
-AMBIENT = "ambient.istio.io/redirection"
-"""Istio sets this annotation to "enabled" on a pod whose traffic it redirects without a sidecar."""
 
 NODE_FIELDS = ("status.hostIP", "spec.nodeName")
 """The fields of the downward API that identify a pod's node."""
@@ -49,7 +43,7 @@ def _designs(survey: Survey) -> Iterator[str]:
         yield "advertise the addresses of their nodes, with a host port"
     elif survey.members and _advertises_external_address(survey):
         yield "advertise addresses outside the cluster, such as those of load balancers"
-    if any(map(_has_proxy, survey.members)):
+    if any(map(proxy_of, survey.members)):
         yield "are in a service mesh"
 
 
@@ -68,12 +62,6 @@ def _advertises_host_port(pod: KubeObject) -> bool:
         if field in NODE_FIELDS and re.search(rf"advertise-\w+[= ]\S*{re.escape(variable['name'])}\b", command):
             return True
     return False
-
-
-def _has_proxy(pod: KubeObject) -> bool:
-    containers = (*pod["spec"]["containers"], *(pod["spec"].get("initContainers") or ()))
-    annotations = pod["metadata"].get("annotations") or {}
-    return annotations.get(AMBIENT) == "enabled" or any(container.get("name") in PROXIES for container in containers)
 
 
 def _advertises_external_address(survey: Survey) -> bool:

@@ -17,8 +17,8 @@ from meshproof.analysis.trace import Hop
 from meshproof.analysis.underlay.nodes import UNFILTERED
 from meshproof.judge.diagnosis.root_cause import LocatedFinding
 from meshproof.judge.diagnosis.traced_losses import TracedLoss
-from meshproof.model.advice import Fix, NextCheck
-from meshproof.model.cni import Cni
+from meshproof.model.advice import NextCheck
+from meshproof.model.cni import Cni, Encryption
 from meshproof.model.facts import (
     BgpPeering,
     BgpSession,
@@ -35,6 +35,7 @@ from meshproof.model.facts import (
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.plan import Plan
 from meshproof.model.setup import Correction, SetupStep
+from meshproof.model.verdict import Finding
 
 Direction = tuple[str, str]
 """The source and the target region."""
@@ -55,25 +56,14 @@ class InferredStep:
     cause: str
     next_check: str
 
-
-def with_inferred_step(requirement: str, located: LocatedFinding, steps: Iterable[InferredStep]) -> LocatedFinding:
-    """Return a finding with a likely missing set-up step added as its cause and advice.
-
-    The step is the first of `steps` that covers `requirement` and all the finding's region pairs. The finding is
-    returned unchanged if there is no such step, or if its cause is already known.
-    """
-    finding, location = located.finding, located.location
-    if finding.setting or finding.state or isinstance(finding.advice, Fix):
-        return located
-    if finding.correction and not finding.correction.is_inferred:
-        return located
-    ends = {frozenset((a.region, b.region)) for a in location.places for b in location.targets}
-    for step in steps:
-        if requirement in step.requirements and ends and ends <= step.pairs:
-            correction = Correction(step.step, is_inferred=True)
-            inferred = replace(finding, cause=step.cause, advice=NextCheck(step.next_check), correction=correction)
-            return replace(located, finding=inferred)
-    return located
+    def explain(self, requirement: str, located: LocatedFinding) -> Finding | None:
+        """Return a finding with this step as its likely cause, if the step covers all its region pairs."""
+        location = located.location
+        ends = {frozenset((a.region, b.region)) for a in location.places for b in location.targets}
+        if not (requirement in self.requirements and ends and ends <= self.pairs):
+            return None
+        correction = Correction(self.step, is_inferred=True)
+        return replace(located.finding, cause=self.cause, advice=NextCheck(self.next_check), correction=correction)
 
 
 @dataclass(frozen=True)
@@ -147,6 +137,10 @@ class RegionTraffic:
         traffic = tunnel_traffic(self.plan)
         cause = f"a firewall drops the tunnel ({traffic}): the nodes of these regions reach each other, but no pods do"
         check = check_rules(self.plan, traffic, [*((region, region) for region in within), *self._directions(pairs)])
+        if self.plan.cni_settings.encryption is Encryption.IPSEC:
+            # Linux drops an ESP packet for which it has no security association, and sends no error (RFC 4303, 3.4.2).
+            cause += ". IPsec keys that differ look alike"
+            check += " Check that all clusters have the same IPsec key."
         pairs |= {frozenset([region]) for region in within}
         return InferredStep(SetupStep.TUNNEL_FIREWALL, pairs, (_PODS, _LOCAL_PODS), cause, check)
 

@@ -17,9 +17,9 @@ An object that shows a step of the set-up to be missing or wrong (`Finding.corre
 plan, and explains its linked effects whatever their layers are.
 
 A root cause is a violation that follows from nothing. What is down comes first, then an outdated environment file,
-then the earliest step, then the one that explains most others. A setting comes before a measurement without a layer
-that has an effect in common with it. Ties go to one that affects service, then to the lowest layer, then to one
-that names a setting.
+then what cuts traffic, then the earliest step, then the one that explains most others. A setting comes before a
+measurement without a layer that has an effect in common with it. Ties go to one that affects service, then to the
+lowest layer, then to one that names a setting.
 
 An end-to-end measurement is ranked by the layer of its requirement. Its failure does not show which layer is broken, so
 reports name one only if there is other evidence: see `Violation.shown_layer`.
@@ -116,6 +116,13 @@ class Violation:
         return bool(self.findings) and all(located.finding.status.is_advisory for located in self.findings)
 
     @property
+    def is_failed_traffic(self) -> bool:
+        """Whether the violation is of pod traffic that failed. A requirement with controls only suggests that."""
+        requirement = self.requirement
+        is_data_plane = _LAYER_INDEX[requirement.layer] >= _LAYER_INDEX[Layer.FIB]
+        return requirement.end_to_end and is_data_plane and not (requirement.controls or self.is_advisory)
+
+    @property
     def layer_index(self) -> int:
         """The index of the violation's layer, lowest first."""
         return _LAYER_INDEX[self.layer or self.requirement.layer]
@@ -186,7 +193,8 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
         has_stopped = item.is_down and not item.from_object  # what was never installed is a step like the others
         # A failed measurement that shows no layer is only a guess at what a setting is known to cause.
         is_guess = not (item.shown_layer or item.setting) and not explained_by_settings.isdisjoint(effects[item])
-        return not has_stopped, not item.concerns_file, position, is_guess, -len(effects[item]), *ties
+        cuts_traffic = any(other.is_failed_traffic for other in (item, *effects[item]))
+        return not has_stopped, not item.concerns_file, not cuts_traffic, position, is_guess, -len(effects[item]), *ties
 
     roots: list[RootCause] = []
     covered: set[Violation] = set()
@@ -356,10 +364,11 @@ def _split_by_cause(parts: list[Violation], candidates: Sequence[Violation]) -> 
     """Split one requirement's failed paths or sessions into those that a violation explains and the rest.
 
     `candidates` are the possible causes. Return the non-empty groups. The `parts` stay in one group if they are not
-    about paths or sessions, or if they name a setting as their root cause.
+    about paths, sessions or queries between regions, or if they name a setting as their root cause.
     """
     requirement = parts[0].requirement
-    if parts[0].setting or not (requirement.per_path or requirement.layer is Layer.SESSION):
+    are_queries = requirement.layer is Layer.DNS and all(end.is_remote_path for part in parts for end in part.extents)
+    if parts[0].setting or not (requirement.per_path or requirement.layer is Layer.SESSION or are_queries):
         return [parts]
     causes = _causes(_join(parts), candidates)
 
@@ -717,7 +726,7 @@ def _is_on_path(cause: Violation, fault: Extent, effect: Violation, found: Exten
     if effect.requirement.per_path:
         return fault.shares_path(found)
     are_both_remote = fault.is_remote_path and found.is_remote_path
-    if are_both_remote and effect.layer_index == session:
+    if are_both_remote and (effect.layer_index == session or effect.requirement.layer is Layer.DNS):
         return fault.regions == found.regions
     if not (fault.ends and found.ends):
         return True

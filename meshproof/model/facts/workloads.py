@@ -61,6 +61,7 @@ class DatabasePod:
         terminating: it has been deleted. It may still be Ready.
         ephemeral_store: a store of `cockroach start` is known to be lost when the pod is deleted.
         node_state: `State.NODE_NOT_READY` or `State.KUBELET_SILENT` if its node is down.
+        proxy: the proxy of a service mesh through which its traffic passes, if any.
     """
 
     region: str
@@ -80,6 +81,7 @@ class DatabasePod:
     terminating: bool = False
     ephemeral_store: bool = False
     node_state: State | None = None
+    proxy: str = ""
 
     def on_down_node(self, state: State) -> Self:
         """Return a copy of the pod that is not Ready, with `state` as the state of its node."""

@@ -19,6 +19,7 @@ from meshproof.kube.database import (
     is_non_member,
     list_database_pods,
     list_stateful_sets,
+    proxy_of,
     select_database_pods,
     service_selects,
 )
@@ -223,6 +224,7 @@ def read_pod(region: str, pod: KubeObject, database: DatabasePlan) -> DatabasePo
         cpu=requests.get(CPU),
         memory=requests.get(MEMORY),
         command=command_of(container),
+        proxy=proxy_of(pod),
     )
 
 

@@ -109,7 +109,7 @@ def reachability(mesh, pods=CLIENTS):
     matrix = observe_reachability(mesh, ProbeSet("run", world.PROBES, "", tuple(ready)))
     matrix = from_json(ReachabilityMatrix, to_json(matrix))
     judges = {"connectivity": partial(check_between_clusters, PLAN, Inventory((), (), ()))}
-    judges["snat"] = partial(check_source_preserved, Inventory((), (), ()))
+    judges["snat"] = lambda family, _: check_source_preserved(Inventory((), (), ()), family)
     return {name: check_each_family(PLAN, matrix, judge) for name, judge in judges.items()}
 
 
