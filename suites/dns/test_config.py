@@ -697,7 +697,7 @@ def _owners(dns: Dns, target: tuple[IPv4Address, int], client_region: str) -> se
 def _describe_wrong_upstream(dns: Dns, owner: str, target: tuple[IPv4Address, int]) -> str:
     address, port = target
     owners = sorted({frontend.region for frontend in dns.frontends if (frontend.address, frontend.port) == target})
-    if owners == [owner]:  # only a ClusterIP of the right region is unusable
+    if owner in owners:  # only a ClusterIP of the right region is unusable
         return f"it is a ClusterIP of {owner}, which other clusters cannot reach (cni.services_routed is false)"
     if owners:
         return f"the address belongs to the DNS of {format_list(owners)}"

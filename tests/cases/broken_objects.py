@@ -7,7 +7,7 @@ from tests.paths import ROOT
 BROKEN = {
     "asn-and-pool": {
         "peer-as-number": "BGPPeer us-west-1-us-west-1-node-2 in us-east-1",
-        "remote-pool": "IPPool us-west-1-pods in us-east-1",
+        "remote-pool-settings": "IPPool us-west-1-pods in us-east-1",
     },
     "calico-external-nodes": {"tunnel-sources": "FelixConfiguration/default of us-west-1"},
     "calico-peer-asn": {"peer-as-number": "BGPPeer us-east-2-us-east-2-node-[12] in us-west-1"},

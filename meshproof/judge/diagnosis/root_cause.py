@@ -544,6 +544,8 @@ def _link_on_path(cause: Violation, effect: Violation) -> Link:
 
 
 def _link_to_symptom(cause: Violation, effect: Violation) -> Link:
+    if cause.effects and _directly_linked(cause, effect) and cause.layer_index == effect.layer_index:
+        return Link(True, "its findings name this effect, and they share a layer and a path")
     if effect.symptom_of not in _broken_by(cause.requirement):
         return Link(False, f"the effect can follow only from {effect.symptom_of}")
     if _is_elsewhere(cause, effect):

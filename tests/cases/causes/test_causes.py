@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from meshproof.analysis.dns.forwarding import remote_forward
 from meshproof.model.cni import Encryption
 from meshproof.model.facts import Gap, PolicyObject, ProbeOutcome, ProbeProtocol, SampleKind
 from meshproof.model.fleet import Fleet
@@ -149,12 +150,18 @@ def test_a_policy_is_named_for_repeated_queries_of_which_only_some_fail(calico):
     assert list(map(field_of, calico.causes())) == ["us-east-1 NetworkPolicy harden-dns spec.ingress"]
 
 
-def test_a_policy_that_keeps_the_dns_pods_from_forwarding_is_named(calico):
-    calico.add_policy(WEST, "kube-system", "dns-egress", NO_FORWARDING)
-    for owner in (EAST_1, EAST_2):
-        calico.fail_forwarding(WEST, owner)
+@pytest.mark.parametrize(("recording", "is_named"), [(CILIUM, True), (CALICO, False)])
+def test_a_policy_that_keeps_the_dns_pods_from_forwarding_is_named(tmp_path, recording, is_named):
+    """Calico's operator allows all egress of the DNS pods in an earlier tier, so there the policy has no effect."""
+    incident = Incident(tmp_path, recording)
+    client, *owners = (region.name for region in incident.fleet.plan.regions)
+    incident.add_policy(client, "kube-system", "dns-egress", NO_FORWARDING)
+    for owner in owners:
+        incident.fail_forwarding(client, owner)
 
-    assert list(map(field_of, calico.causes())) == ["us-west-1 NetworkPolicy dns-egress spec.egress"]
+    (cause,) = incident.causes()
+
+    assert field_of(cause) == (f"{client} NetworkPolicy dns-egress spec.egress" if is_named else None)
 
 
 @pytest.mark.parametrize(("peers", "is_named"), [([{"podSelector": {}}], True), (None, False)])
@@ -279,14 +286,18 @@ def test_different_ipsec_keys_look_like_a_firewall(tmp_path, encryption):
     assert ("IPsec key" in cause["text"] and "IPsec key" in cause["remedy"]) is (encryption is Encryption.IPSEC)
 
 
-def test_a_forward_to_a_cluster_ip_that_is_not_routed_says_so(calico):
-    calico.declare(cni_settings=replace(calico.fleet.plan.cni_settings, services_routed=False))
-    frontends = calico.read("dns").frontends
-    calico.change("dns", frontends=(*frontends, *(replace(each, port=30053, internal=False) for each in frontends)))
+def test_a_forward_to_a_cluster_ip_that_is_not_routed_says_so(tmp_path):
+    incident = Incident(tmp_path, CILIUM)
+    _, owner, client = incident.fleet.plan.regions
+    dns = incident.read("dns")
+    rule = remote_forward(incident.fleet.plan, dns, client.name, owner.name)
+    upstreams = " ".join(upstream.text for upstream in rule.forward.upstreams)
+    (files,) = (config.files for config in dns.configurations if config.region == client.name)
+    files = tuple((name, text.replace(upstreams, str(owner.dns_address))) for name, text in files)
+    incident.update("dns", "configurations", lambda config: config.region == client.name, files=files)
+    incident.fail_forwarding(client.name, owner.name)
 
-    (cause,) = (cause for cause in calico.causes() if cause["requirement"] == "NET-DNS-005")
-
-    assert "it is a ClusterIP of" in cause["observed"]
+    assert f"it is a ClusterIP of {owner.name}" in incident.causes()[0]["observed"]
 
 
 def test_an_unready_pod_in_a_service_mesh_names_its_proxy(tmp_path):

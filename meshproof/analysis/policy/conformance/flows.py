@@ -43,7 +43,7 @@ NEEDS_REAL_PODS = Verdict(
 )
 """The verdict on flows from database pods if neither test pods nor real pods may send them."""
 
-_PATH_BROKEN = "the network path is broken, or the policy engine does not have the peer's labels"
+_FILTERED = "a packet filter drops it, or the policy engine does not have the peer's labels"
 _TOO_PERMISSIVE = "a rule is wider than the intent, or no policy selects the pod"
 _NOT_ENFORCED = "the node's CNI agent has not programmed the policy, or SNAT changes the source address"
 _AUDITED = "the endpoint is in policy audit mode (PolicyAuditMode)"
@@ -402,7 +402,7 @@ def _with_blocking_cause(finding: Finding, flow: ObservedFlow, predictor: Policy
     if predictor.disagrees(flow):
         return replace(
             finding,
-            cause=_PATH_BROKEN,
+            cause=_FILTERED,
             advice=NextCheck(
                 "The run found no policy that denies it. Check the packet filters and SNAT rules of both nodes, "
                 "and that the policy engine can identify the source."

@@ -19,7 +19,7 @@ from meshproof.model.facts import Policies
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import Plan
 
-_OPEN_FLOWS = "NET-FLOW-001"
+_CLIENTS, _OPEN_FLOWS, _DATABASE_PORTS = "NET-POL-012", "NET-FLOW-001", "NET-POD-022"
 _UNDECLARED = ("NET-POL-007", "NET-POL-011", "NET-POL-013", "NET-POL-015", "NET-FLOW-002")
 
 
@@ -49,6 +49,8 @@ class IdleRules:
         if allowing := [rule for rule in rules if rule.may_allow]:
             # A rule for only some of the denied ports between two roles is not the one that is missing.
             effects += (name for name, group in self._denied if all(self._admits(allowing, each) for each in group))
+        if _CLIENTS in effects:  # the probes of the database's ports are clients
+            effects.append(_DATABASE_PORTS)
         if any(rule.may_deny for rule in rules):
             effects += _UNDECLARED
         return tuple(dict.fromkeys(effects))
@@ -73,7 +75,7 @@ class IdleRules:
         denied = [
             *product(["NET-POL-005"], required.denied_from_database()),
             *product(["NET-POL-009"], required.denied_to_dns()),
-            *product(["NET-POL-012"], required.denied_to_database()),
+            *product([_CLIENTS], required.denied_to_database()),
         ]
         for flow in (flow for flow in plan.flows if not flow.closed):
             for region in plan.source_regions(flow):
