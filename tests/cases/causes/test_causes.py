@@ -18,6 +18,7 @@ from meshproof.model.fleet import Fleet
 from meshproof.model.tier import Tier
 from meshproof.probes.observers.observer import families
 from meshproof.storage.facts import facts_file, read_facts, write_facts
+from tests.cases.isolation.test_denied_connections import Mesh
 from tests.cases.replays import checked_report, judge_in_process
 
 pytestmark = pytest.mark.slow
@@ -259,6 +260,18 @@ def test_an_idle_rule_explains_only_flows_that_it_could_match(calico, direction,
         calico.add_policy(region, region, "metrics", spec | {direction: [rule]})
 
     assert calico.causes()[0]["requirement"] == first
+
+
+@pytest.mark.parametrize(("ports", "effects"), [([8080, 26257], ("NET-POL-005",)), ([9090], ())])
+def test_an_idle_rule_of_cilium_is_held_against_the_denied_ports(ports, effects):
+    def mistype(spec):
+        rule = spec["ingress"][0]
+        rule["fromEndpoints"] = [{"matchLabels": {"app": "cockroachbd"}}]
+        rule["toPorts"] = [{"ports": [{"port": str(port), "protocol": "TCP"} for port in ports]}]
+
+    (finding,) = Mesh(f"cases/{CILIUM}").edit(mistype).verdict("NET-POL-004").violations
+
+    assert finding.effects == effects
 
 
 @pytest.mark.parametrize(("lost_family", "working"), [("IPv6", "IPv4"), ("IPv4", "IPv6")])

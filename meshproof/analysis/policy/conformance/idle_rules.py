@@ -11,6 +11,7 @@ from itertools import product
 from meshproof.analysis.policy.additive import AdditiveRule
 from meshproof.analysis.policy.calico.evaluation import CalicoEngine
 from meshproof.analysis.policy.calico.rules import CalicoAction, EntityRule
+from meshproof.analysis.policy.conformance.observed import planned_pod
 from meshproof.analysis.policy.conformance.required import DeniedConnection, required_connections
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.model import TIERED_KINDS, DeadRule, Direction, Flow, Policy
@@ -43,7 +44,7 @@ class IdleRules:
     def effects(self, dead: Sequence[DeadRule]) -> tuple[str, ...] | None:
         """Return the ids of the requirements that can be violated for lack of these rules; None if that is unknown."""
         rules = [self._rules[key] for rule in dead if (key := (rule.cluster, rule.rule)) in self._rules]
-        if len(rules) < len(dead):
+        if len(rules) < len(dead) or any(map(self._is_for_absent_database, rules)):
             return None
         effects: list[str] = []
         if allowing := [rule for rule in rules if rule.may_allow]:
@@ -54,6 +55,13 @@ class IdleRules:
         if any(rule.may_deny for rule in rules):
             effects += _UNDECLARED
         return tuple(dict.fromkeys(effects))
+
+    def _is_for_absent_database(self, rule: _Rule) -> bool:
+        """Without real pods no connection is known to be denied, but those of test pods can still fail."""
+        cluster, required = rule.policy.cluster, required_connections(self._policies, self._plan)
+        if required.database(cluster):
+            return False
+        return bool(selected_directions(required.snapshot, rule.policy, planned_pod(self._plan, cluster)))
 
     def _admits(self, rules: Iterable[_Rule], connection: DeniedConnection) -> bool:
         denial, snapshot = connection.denial, self._evaluator.snapshot
