@@ -4,7 +4,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from meshproof.judge.diagnosis.evidence import Clue, with_clues
-from meshproof.judge.diagnosis.higher_tier import with_higher_tier
 from meshproof.judge.diagnosis.overlap import Topology
 from meshproof.judge.diagnosis.root_cause import (
     LocatedFinding,
@@ -16,6 +15,7 @@ from meshproof.judge.diagnosis.root_cause import (
     locate_violation,
 )
 from meshproof.judge.diagnosis.traced_losses import TracedLoss
+from meshproof.judge.higher_tier import with_higher_tier
 from meshproof.judge.results import CheckResult, RequirementResult, RunResults
 from meshproof.model.catalogue import Catalogue, Requirement
 from meshproof.model.fleet import Capability, Fleet

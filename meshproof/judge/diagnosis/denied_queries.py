@@ -26,7 +26,7 @@ from meshproof.model.subjects import Place, Traffic
 from meshproof.model.verdict import Finding, Setting
 
 _CLUSTER_IPS, _UPSTREAMS, _OVER_TCP = "NET-POD-008", "NET-DNS-005", "NET-DNS-013"
-_FORWARDED = ("NET-DNS-006", "NET-DNS-010", _OVER_TCP)
+_FORWARDED: tuple[str, ...] = ("NET-DNS-006", "NET-DNS-010", _OVER_TCP)
 _UNANSWERED = (ProbeOutcome.DROPPED, ProbeOutcome.PROHIBITED, ProbeOutcome.REFUSED)
 
 type Address = tuple[IPv4Address, int]
@@ -88,7 +88,7 @@ def _failed_queries(plan: Plan, paths: Paths, dns: Dns) -> Iterator[_Query]:
     for response in dns.responses:
         client, protocol = response.source.region, Protocol(response.protocol.name)
         if response.direct and response.outcome in _UNANSWERED:
-            requirements = (_UPSTREAMS, _OVER_TCP) if protocol is Protocol.TCP else (_UPSTREAMS,)
+            requirements: tuple[str, ...] = (_UPSTREAMS, _OVER_TCP) if protocol is Protocol.TCP else (_UPSTREAMS,)
             sender, addresses = Place(client, pod=response.source.name), ((response.server, response.port),)
             yield _Query(requirements, sender, response.region, addresses, protocol)
         elif not response.direct and response.code not in DEFINITIVE_RCODES:
