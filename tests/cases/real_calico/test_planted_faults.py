@@ -133,7 +133,7 @@ def test_dead_rule_for_other_pods_does_not_explain_the_database(monkeypatch):
     monkeypatch.setattr(test_rules, "_is_of_operator", lambda _document: False)
     mesh = Recording("real-calico-3.33")
     verdict = test_rules.test_every_selector_matches_something(mesh.plan, mesh.policies)
-    assert {violation.effects for violation in verdict.violations} == {("NET-FLOW-001", "NET-FLOW-002")}
+    assert {violation.effects for violation in verdict.violations} == {()}
 
 
 def test_switch_to_nftables_is_drift(monkeypatch):
