@@ -218,8 +218,12 @@ def require_connected_underlay(facts: FactCache) -> None:
 
 
 def needed_families(checks: Iterable[SelectedCheck]) -> frozenset[str]:
-    """Return the fact families that the checks read, plus "inventory" if one of the checks observes nodes."""
+    """Return the fact families that the checks read, plus "inventory" if one of the checks observes nodes.
+
+    "policies" is added to the families of DNS queries, to name a policy that denies them.
+    """
     names = frozenset(family for check in checks for family in check.families)
+    names |= {"policies"} if names & {"dns", "paths"} else set()
     return names | {"inventory"} if covers_nodes(names) else names
 
 
