@@ -4,12 +4,13 @@ import json
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from datetime import datetime
+from functools import lru_cache
 from ipaddress import IPv4Address
 from typing import Any
 
+from meshproof.analysis.drift.differences import host_entry
 from meshproof.analysis.drift.kinds import (
     CALICO_GROUP,
-    CONFIG_MAP,
     IGNORED_METADATA,
     KINDS,
     NODE,
@@ -19,11 +20,10 @@ from meshproof.analysis.drift.kinds import (
     Selection,
     group_of,
 )
-from meshproof.analysis.drift.objects import host_entry
 from meshproof.kube.database import controller_of
 from meshproof.kube.objects import KubeObject
 from meshproof.kube.reconcilers import deployer_of
-from meshproof.kube.redaction import MASK, is_credential_name, redact_log
+from meshproof.kube.redaction import MASK, is_credential_name, redact, redact_log
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import Policies
 from meshproof.model.facts.objects import Manager, ObjectKey, Objects, Purpose, StoredObject, Unread
@@ -35,6 +35,7 @@ _MAX_ANNOTATION = 1000
 """The characters above which an annotation is taken for a tool's state, such as a copy of the object."""
 
 _DEFAULT_TIER = "default"
+_CERTIFICATE = "-----BEGIN CERTIFICATE-----"
 
 
 def key_of(region: str, kind: Kind, namespace: str, name: str) -> ObjectKey:
@@ -46,10 +47,9 @@ def key_of(region: str, kind: Kind, namespace: str, name: str) -> ObjectKey:
 def store(item: KubeObject, region: str, kind: Kind, api_version: str, purpose: Purpose) -> StoredObject:
     """Return the stored form of an object that `api_version` has served with its `managedFields`."""
     metadata = item["metadata"]
-    created, revision = (
-        metadata.get("creationTimestamp"),
-        "generation" if "generation" in metadata else "resourceVersion",
-    )
+    created = metadata.get("creationTimestamp")
+    # Each report of a status changes resourceVersion. Without one it is the stricter: a label is no generation.
+    revision = "generation" if "generation" in metadata and item.get("status") else "resourceVersion"
     return StoredObject(
         key=key_of(region, kind, metadata.get("namespace", ""), metadata["name"]),
         purpose=purpose,
@@ -67,7 +67,22 @@ def store(item: KubeObject, region: str, kind: Kind, api_version: str, purpose: 
 
 def masked(content: Mapping[str, Any]) -> dict[str, Any]:
     """Return a document with its credentials masked, also those that only the name of a field or variable reveals."""
-    return dict(json.loads(redact_log(json.dumps(content))))
+    return dict(_masked(json.loads(redact(json.dumps(content))), ""))
+
+
+def _masked(value: Any, name: str) -> Any:
+    if isinstance(value, dict):
+        return {key: _masked(part, str(value.get("name")) if key == "value" else key) for key, part in value.items()}
+    if isinstance(value, list):
+        return [_masked(entry, "") for entry in value]
+    if isinstance(value, str) and value:
+        return MASK if _is_credential(name) else redact_log(value)
+    return value
+
+
+@lru_cache(maxsize=1024)
+def _is_credential(name: str) -> bool:
+    return is_credential_name(name) or MASK in redact_log(json.dumps({"name": name, "value": "x"}))
 
 
 def _content(item: KubeObject, kind: Kind) -> KubeObject:
@@ -79,9 +94,6 @@ def _content(item: KubeObject, kind: Kind) -> KubeObject:
     content = {"metadata": metadata}
     if kind.selection is not Selection.LABELS:
         content |= {key: part for key, part in item.items() if key not in ("apiVersion", "kind", "metadata", "status")}
-    content.pop("binaryData", None)  # no pattern finds a credential in it
-    if kind is CONFIG_MAP and content.get("data"):  # a pod can import each key as a variable
-        content["data"] = {key: MASK if is_credential_name(key) else value for key, value in content["data"].items()}
     if kind.group == CALICO_GROUP and (content.get("spec") or {}).get("tier") == _DEFAULT_TIER:
         content["spec"] = {key: value for key, value in content["spec"].items() if key != "tier"}
     return dict(_cleaned(content, ""))
@@ -90,6 +102,10 @@ def _content(item: KubeObject, kind: Kind) -> KubeObject:
 def _cleaned(value: Any, field: str) -> Any:
     if isinstance(value, list):
         return [_cleaned(entry, "") for entry in value]
+    if isinstance(value, dict) and field in ("data", "binaryData"):
+        # No pattern finds a credential in binary data, and operators renew their bundles of CAs. The mask, unlike an
+        # omission, keeps an undo from creating the ConfigMap without them.
+        return {key: MASK if field != "data" or _CERTIFICATE in str(part) else part for key, part in value.items()}
     if not isinstance(value, dict):
         return value
     return {key: _cleaned(part, key) for key, part in value.items() if not _is_ignored(field, key, part)}
@@ -98,8 +114,6 @@ def _cleaned(value: Any, field: str) -> Any:
 def _is_ignored(field: str, key: str, value: Any) -> bool:
     if field in ("labels", "annotations"):
         return bool(IGNORED_METADATA.search(key)) or len(str(value)) > _MAX_ANNOTATION
-    if field == "data":  # operators renew their bundles of CAs
-        return "-----BEGIN CERTIFICATE-----" in str(value)
     return value is None or (field, key) == ("metadata", "creationTimestamp")
 
 
@@ -143,8 +157,8 @@ def with_pod_addresses(stored: StoredObject, is_pod: Callable[[IPv4Address], boo
 
     def entries(value: Any) -> Iterator[str]:
         for part in value.values() if isinstance(value, dict) else value if isinstance(value, list) else ():
-            host = host_entry(part) if isinstance(value, list) else None
-            address = parse_ipv4(host.removesuffix("/32")) if isinstance(host, str) else None
-            yield from [str(host)] if address and is_pod(address) else entries(part)
+            host = host_entry(part) if isinstance(value, list) else ""
+            address = parse_ipv4(host.removesuffix("/32"))
+            yield from [host] if address and is_pod(address) else entries(part)
 
     return replace(stored, pod_addresses=tuple(entries(stored.content))) if stored.purpose is Purpose.POLICY else stored

@@ -39,13 +39,14 @@ class Comparable:
     folder: Path | None = None
     objects_file: Path | None = None
     has_outages: bool = False
+    has_failed: bool = False
 
     @classmethod
     def of(cls, run: FinishedRun) -> Self:
         """Return a finished run. A replay has the time of its recording."""
         info, verdicts = run.compliance.run, {row.id: row.verdict for row in run.compliance.requirements}
-        file = facts_file(run.folder / "facts", OBJECTS)
-        return cls(info.id, (info.replay_of or info).start, verdicts, run.folder, file, bool(run.compliance.outages))
+        start, file = (info.replay_of or info).start, facts_file(run.folder / "facts", OBJECTS)
+        return cls(info.id, start, verdicts, run.folder, file, bool(run.compliance.outages), not run.compliance.passed)
 
     @classmethod
     def load(cls, folder: Path) -> Self:

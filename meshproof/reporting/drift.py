@@ -22,12 +22,18 @@ MAX_RECENT = 20
 def compare_runs(before: Comparable, after: FinishedRun, fleet: Fleet | None = None) -> Drift:
     """Return the changes from one run to another. `fleet` is for the undo, if the later run's setup has failed."""
     current = Comparable.of(after)
-    drift = _compare_results(before, current, after.compliance) if after.compliance.has_results else Drift(before.id)
-    drift = replace(drift, baseline_start=before.start)
+    drift = Drift(before.id, not_compared=("the verdicts and the measurements: this run has none",))
+    if after.compliance.has_results:
+        drift = _compare_results(before, current, after.compliance)
+    drift = replace(drift, baseline_start=before.start, has_baseline_failed=before.has_failed)
     if before.objects is None or current.objects is None:
-        return drift
+        lacking = "this run" if before.objects else "the baseline"
+        return replace(drift, objects_not_compared=(f"the configuration: {lacking} has not stored it",))
+    notes = list(not_compared(before.objects, current.objects))
+    if not (before.stored_objects or current.stored_objects):
+        notes.append("the clusters' objects other than policies: neither run has stored them")
     edits = edits_of(compare_objects(before.objects, current.objects), current.objects, after, fleet)
-    return replace(drift, edits=edits, objects_not_compared=tuple(not_compared(before.objects, current.objects)))
+    return replace(drift, edits=edits, objects_not_compared=tuple(notes))
 
 
 def _compare_results(before: Comparable, after: Comparable, compliance: Compliance) -> Drift:
@@ -73,7 +79,7 @@ def with_drift(
         update["failing_since"] = first and first.start
         update["last_game_day"] = None if compliance.outages else _last_game_day(history, run)
     compliance = compliance.model_copy(update=update)
-    is_file_known = bool(baseline and baseline.stored_objects and objects)
+    is_file_known = bool(baseline and baseline.stored_objects and objects and not baseline.has_failed)
     return replace(run, compliance=with_advice_after(compliance, is_file_known=is_file_known).sanitized())
 
 
@@ -95,15 +101,16 @@ def _last_game_day(history: History, run: FinishedRun) -> GameDayEntry | None:
 
 
 def format_drift(drift: Drift) -> Iterator[str]:
-    """Yield lines for a terminal: the summary, each edit with its undo, then the other changes. "!" is a regression."""
+    """Yield lines for a terminal: the summary, the edits, the other changes and each undo. "!" is a regression."""
     yield drift.summary
     for edit in drift.edits or ():
-        yield f"  configuration {'; '.join(filter(None, (f'{edit.subject} was {edit.action}', edit.author)))}"
-        yield from (f"    {field}" for field in edit.fields)
-        if edit.undo or edit.undo_note:
-            yield f"    undo: {edit.undo_note}".rstrip()
-        yield from edit.undo.splitlines()  # not indented, since it can have a here-document
+        yield f"  configuration {' '.join(filter(None, (f'{edit.subject} was {edit.action}', edit.attribution)))}"
+        yield from (f"{'':18}{field}" for field in edit.fields)
     for change in drift.changes:
         mark = "!" if change.regression else " "
         yield f"{mark} {change.category:<12}  {change.subject}: {change.before} -> {change.after}"
     yield from (f"  not compared  {note}" for note in (*drift.objects_not_compared, *drift.not_compared))
+    for edit in drift.edits or ():
+        if edit.undo or edit.undo_note:
+            # A comment, so that it can be pasted with the script. That is not indented: it can have a here-document.
+            yield from ("", f"# Undo for {edit.subject}. {edit.undo_note}".rstrip(), *edit.undo.splitlines())

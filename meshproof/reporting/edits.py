@@ -9,6 +9,7 @@ from meshproof.analysis.drift.model import Edit
 from meshproof.analysis.drift.objects import ObjectChange
 from meshproof.analysis.drift.undo import undo_of
 from meshproof.judge.suspects import Failure, can_account, rank
+from meshproof.kube.redaction import MASK, redact
 from meshproof.model.facts import Inventory
 from meshproof.model.facts.objects import Objects
 from meshproof.model.fleet import Fleet
@@ -39,8 +40,8 @@ def edits_of(
             return change.edit
         undo = undo_of(change, objects.objects)
         script, note = fix_script(undo.commands, fleet, inventory) if fleet else "", undo.note
-        if any(map(has_credential, undo.commands)):
-            script, note = "", f"A value has a masked credential, so restore it by hand. {note}".strip()
+        if any(map(has_credential, undo.commands)) or MASK in redact(script):
+            script, note = "", f"A value is masked, so restore it by hand. {note}".strip()
         is_suspect = any(can_account(change, failure) for failure in failures)
         return replace(change.edit, is_suspect=is_suspect, undo=script, undo_note=note)
 

@@ -437,10 +437,11 @@ class Compliance(_Model):
         parts = []
         if self.failing_since:
             parts.append(f"failing since {format_time(self.failing_since)}")
-        elif self.drift and not self.passed and not self.run.replay_of:
+        elif self.drift and not (self.passed or self.run.replay_of or self.drift.has_baseline_failed):
             parts.append("failing since this run")
         if self.drift and self.drift.baseline_start:
-            parts.append(f"last pass on {format_time(self.drift.baseline_start)}")
+            baseline = "compared with the failed run of" if self.drift.has_baseline_failed else "last pass on"
+            parts.append(f"{baseline} {format_time(self.drift.baseline_start)}")
         return ", ".join(parts)
 
     @property

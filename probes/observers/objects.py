@@ -150,19 +150,21 @@ def _read_any_version(
     cluster: Cluster, kind: Kind, request: ObjectKey, served: set[str]
 ) -> tuple[str, list[KubeObject]]:
     """Return the first API version that serves a request, and the objects with their `managedFields`."""
-    versions = [version for version in kind.versions if version.rpartition("/")[0] in served]
-    for version in versions:
+    failure = None
+    for version in (version for version in kind.versions if version.rpartition("/")[0] in served):
         namespace = f"/namespaces/{request.namespace}" if request.namespace else ""
         path = f"/{'apis' if '/' in version else 'api'}/{version}{namespace}/{kind.resource}"
         try:
             if request.name:
                 return version, [cluster.get(f"{path}/{request.name}")]
-            return version, cluster.list_pages(path, lambda item: item | {"status": None}).items
+            return version, cluster.list_pages(path, lambda item: item | {"status": bool(item.get("status"))}).items
         except ApiError as error:
-            # Calico's API server can be down while its CRDs are served.
-            has_fallback = error.status >= HTTPStatus.INTERNAL_SERVER_ERROR and version != versions[-1]
-            if error.status != HTTPStatus.NOT_FOUND and not has_fallback:
+            if error.status >= HTTPStatus.INTERNAL_SERVER_ERROR:  # Calico's API server can be down, and its CRDs served
+                failure = error
+            elif error.status != HTTPStatus.NOT_FOUND:
                 raise
+    if failure:
+        raise failure
     return "", []
 
 

@@ -21,10 +21,13 @@ def with_derived(objects: Objects, networks: CloudNetworks | None, database: Dat
     """Return the objects together with those of the facts, which a run need not have."""
     for facts, parts, read in ((networks, _CLOUD, _of_cloud), (database, _DATABASE, _of_database)):
         if facts:
+            found = tuple(read(facts))
+            # A database has some of each kind, unless the run could not ask for them.
+            kinds = parts.values() if facts is networks else {stored.key.kind for stored in found}
             objects = replace(
                 objects,
-                objects=(*objects.objects, *read(facts)),
-                kinds=(*objects.kinds, *parts.values()),
+                objects=(*objects.objects, *found),
+                kinds=(*objects.kinds, *sorted(kinds)),
                 unread=(*objects.unread, *_unread(facts, parts)),
             )
     return objects

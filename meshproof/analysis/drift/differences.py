@@ -1,18 +1,24 @@
 """The differences between two JSON documents. `difflib` aligns the entries of lists and the lines of texts."""
 
 import json
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
 from dataclasses import dataclass
 from difflib import SequenceMatcher
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from typing import Any
 
-from meshproof.analysis.drift.model import ABSENT, FieldEdit
+from meshproof.analysis.drift.model import ABSENT, UNKNOWN, FieldEdit
 
 type Path = tuple[str | int, ...]
 
 _CONTEXT = 30
 """The characters that are shown on either side of the difference in a long line."""
+
+_MAX_VALUE = 1000
+"""The characters that are shown of a value."""
+
+_MAX_STEPS = 1_000_000
+"""The work above which two sequences are not aligned, and differ as a whole. `difflib` can take quadratic time."""
 
 _MAPS = ("labels", "annotations")
 
@@ -30,8 +36,14 @@ class Difference:
     after: Any
 
 
-def find_differences(before: Any, after: Any, path: Path = ()) -> Iterator[Difference]:
-    """Yield the differences in the order of the later document. Reverted from the last, they restore `before`."""
+def find_differences(
+    before: Any, after: Any, path: Path = (), synced: tuple[Collection[str], Collection[str]] = ((), ())
+) -> Iterator[Difference]:
+    """Yield the differences in the order of the later document. Reverted from the last, they restore `before`.
+
+    `synced` has, for each document, the addresses to pass over in lists. They count in a list that has become empty or
+    was so, because that can match everything.
+    """
     if before == after:
         return
     if path and path[-1] in _MAPS:
@@ -39,12 +51,34 @@ def find_differences(before: Any, after: Any, path: Path = ()) -> Iterator[Diffe
         before = before or (None if after is None else {})
     if isinstance(before, dict) and isinstance(after, dict):
         for key in after | before:
-            yield from find_differences(before.get(key), after.get(key), (*path, key))
+            yield from find_differences(before.get(key), after.get(key), (*path, key), synced)
     elif isinstance(before, list) and isinstance(after, list):
-        for index, old, new in _align(before, after, 0, (_whole, _name)):
-            yield from find_differences(old, new, (*path, index))
+        ignored = synced if before and after else ((), ())
+        old = [entry for entry in before if host_entry(entry) not in ignored[0]]
+        positions = [index for index, entry in enumerate(after) if host_entry(entry) not in ignored[1]]
+        new = [after[index] for index in positions]
+        if _is_scattered(list(map(_whole, old)), list(map(_whole, new))):
+            yield Difference(path, before, after)
+            return
+        positions.append(len(after))
+        for index, first, second in _align(old, new, 0, (_whole, _name)):
+            yield from find_differences(first, second, (*path, positions[index]), synced)
     elif before != after:
         yield Difference(path, before, after)
+
+
+def host_entry(entry: Any) -> str:
+    """Return the address of an entry of an address list, in Calico's, Cilium's or Kubernetes' syntax; or ""."""
+    if isinstance(entry, dict):
+        return host_entry(entry.get("ipBlock") or entry.get("cidr"))
+    return entry if isinstance(entry, str) else ""
+
+
+def _is_scattered(before: Sequence[str], after: Sequence[str]) -> bool:
+    """Return whether two long sequences differ in too many places to be aligned. Each place costs a pass over them."""
+    shared, neighbours = set(before) & set(after), set(pairwise(before))
+    places = sum(pair[1] in shared and pair not in neighbours for pair in pairwise(after))
+    return places * len(after) > _MAX_STEPS
 
 
 def _align(
@@ -74,10 +108,13 @@ def describe(difference: Difference) -> Iterator[FieldEdit]:
     """Yield a difference as text: one edit or, for a text of several lines, one for each line that differs."""
     path, before, after = format_path(difference.path), difference.before, difference.after
     if not (isinstance(before, str) and isinstance(after, str)):
-        yield FieldEdit(path, format_value(before), format_value(after))
+        texts = _on_one_line(before), _on_one_line(after)
+        if texts[0] == texts[1]:  # such as 53 and "53"
+            texts = _whole(before), _whole(after)
+        yield FieldEdit(path, *(map(format_value, (before, after)) if ABSENT in texts else _around_difference(*texts)))
         return
     old, new = ([line.strip() for line in text.splitlines()] for text in (before, after))
-    if old == new or max(len(old), len(new)) < 2:
+    if old == new or max(len(old), len(new)) < 2 or _is_scattered(old, new):
         yield FieldEdit(path, *_around_difference(before, after))
         return
     for tag, first, last, start, end in SequenceMatcher(None, old, new, autojunk=False).get_opcodes():
@@ -111,9 +148,14 @@ def format_path(path: Path) -> str:
 
 
 def format_value(value: Any) -> str:
-    """Format a value on one line. A string has quotes only if it could be misread without them."""
+    """Format a value, or the start of a long one, on one line. A string has quotes only if it could be misread."""
+    text = _on_one_line(value)
+    return text if len(text) <= _MAX_VALUE else f"{text[:_MAX_VALUE]}..."
+
+
+def _on_one_line(value: Any) -> str:
     if value is None:
         return ABSENT
-    if isinstance(value, str) and value not in ("", ABSENT) and value == value.strip() and value.isprintable():
+    if isinstance(value, str) and value not in ("", ABSENT, UNKNOWN) and value == value.strip() and value.isprintable():
         return value
     return json.dumps(value, ensure_ascii=False)

@@ -120,6 +120,11 @@ class Edit:
         when = f" on {format_time(self.time)}" if self.time else ""
         return f"{'' if self.is_manager_certain else 'last edited '}by {self.manager}{when}"
 
+    @property
+    def attribution(self) -> str:
+        """The `author` as the end of a sentence such as "OBJECT was changed"."""
+        return self.author if self.is_manager_certain or not self.author else f"({self.author})"
+
     def __str__(self) -> str:
         return "; ".join(filter(None, (self.text, self.author)))
 
@@ -134,6 +139,7 @@ class Drift:
         not_compared: the facts that only one run has, or that have gaps, each with the reason.
         edits: the changes of configuration, the likeliest cause of a failure first; None if it was not compared.
         objects_not_compared: the parts of the configuration that a run could not read, each with the reason.
+        has_baseline_failed: the earlier run, which was then given by name, is known not to have passed.
     """
 
     baseline: str
@@ -142,6 +148,7 @@ class Drift:
     baseline_start: datetime | None = None
     edits: tuple[Edit, ...] | None = None
     objects_not_compared: tuple[str, ...] = ()
+    has_baseline_failed: bool = False
 
     @property
     def summary(self) -> str:

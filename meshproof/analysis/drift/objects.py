@@ -2,10 +2,9 @@
 
 import json
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import Any
 
 from meshproof.analysis.drift.differences import Difference, describe, find_differences
 from meshproof.analysis.drift.kinds import DEPLOYMENT, NODE_ANNOTATIONS, TUNING, Selection, kind_of
@@ -31,6 +30,7 @@ class ObjectChange:
         stored: the object as it is, or as it was if it is gone.
         manager: the client that made the change, if that is known.
         is_manager_certain: it owns a changed field. Otherwise it is merely the last to have edited the object.
+        is_recreated: it was deleted, and created again under its name.
     """
 
     action: Action
@@ -38,6 +38,7 @@ class ObjectChange:
     differences: tuple[Difference, ...] = ()
     manager: Manager | None = None
     is_manager_certain: bool = True
+    is_recreated: bool = False
 
     @property
     def edit(self) -> Edit:
@@ -117,49 +118,41 @@ def _selector_words(objects: Iterable[StoredObject]) -> set[str]:
 
 
 def _changed(before: StoredObject, after: StoredObject, words: set[str]) -> ObjectChange | None:
-    differences = [
-        difference
-        for difference in find_differences(before.content, after.content)
-        if not (_follows_pods(difference, before, after) or _is_autoscaling(difference, after))
-    ]
+    found = find_differences(before.content, after.content, (), (set(before.pod_addresses), set(after.pod_addresses)))
+    differences = [difference for difference in found if not _is_autoscaling(difference, after)]
     if _selection(after.key) is Selection.LABELS:
         differences = [difference for difference in differences if _is_selected_by(difference, words)]
     if not differences:
         return None
-    active = [manager for manager in after.managers if manager not in before.managers]
+    change = ObjectChange(Action.CHANGED, after, tuple(differences), is_recreated=before.created != after.created)
+    active = [manager for manager in after.managers if _is_later(manager, before)]
     for difference in sorted(differences, key=is_minor):
         # The position of an entry that a list has lost now belongs to another.
         is_lost = difference.after is None and isinstance(difference.path[-1], int)
         owners = owners_of(after, difference.path[:-1] if is_lost else difference.path)
-        if manager := latest(owner for owner in owners if owner in active and _is_later(owner, before)):
-            return ObjectChange(Action.CHANGED, after, tuple(differences), manager)
-    manager = latest(manager for manager in active if manager.time and _is_later(manager, before))
-    return ObjectChange(Action.CHANGED, after, tuple(differences), manager, is_manager_certain=False)
+        if manager := latest(owner for owner in owners if owner in active):
+            return replace(change, manager=manager)
+    return replace(change, manager=_last_editor(after, active), is_manager_certain=False)
 
 
 def _is_later(manager: Manager, before: StoredObject) -> bool:
-    """Return whether a manager has written since `before`. One that has only lost a field to another has not."""
+    """Return whether a manager may have written since `before`. One that has only lost a field to another has not."""
     return manager.time is None or (manager.name, manager.time) not in ((old.name, old.time) for old in before.managers)
+
+
+def _last_editor(stored: StoredObject, managers: Iterable[Manager]) -> Manager | None:
+    """Return the last of the managers to have set a stored field. A rollout restart sets none."""
+    return latest(manager for manager in managers if manager.time and any(_set_by(manager, stored)))
+
+
+def _set_by(manager: Manager, stored: StoredObject) -> Iterator[Difference]:
+    return (Difference(path, None, value) for path, value in owned_fields(manager, stored) if value != {})
 
 
 def _is_selected_by(difference: Difference, words: set[str]) -> bool:
     """Return whether a node's or a namespace's label is one that an object selects by, or configures a CNI."""
     keys = difference.path[2:] or {*(difference.before or ()), *(difference.after or ())}
     return any(key in words or key in NODE_ANNOTATIONS or "cilium.io/" in str(key) for key in keys)
-
-
-def _follows_pods(difference: Difference, before: StoredObject, after: StoredObject) -> bool:
-    def are_pods(value: Any, stored: StoredObject) -> bool:
-        entries: Sequence[Any] = value if isinstance(value, list) else [value]
-        return value is None or all(host_entry(entry) in stored.pod_addresses for entry in entries)
-
-    is_synced = before.pod_addresses or after.pod_addresses
-    return bool(is_synced) and are_pods(difference.before, before) and are_pods(difference.after, after)
-
-
-def host_entry(entry: Any) -> Any:
-    """Return the address of an entry of an address list, in Calico's, Cilium's or Kubernetes' syntax."""
-    return host_entry(entry.get("ipBlock") or entry.get("cidr")) if isinstance(entry, dict) else entry
 
 
 def _is_autoscaling(difference: Difference, after: StoredObject) -> bool:
@@ -171,7 +164,7 @@ def _is_autoscaling(difference: Difference, after: StoredObject) -> bool:
 
 def _appeared(stored: StoredObject, since: datetime, *, has_baseline: bool = True) -> ObjectChange | None:
     """Return the change of an object that has no earlier copy; None if it has merely come into scope."""
-    manager = latest(manager for manager in stored.managers if manager.time)
+    manager = _last_editor(stored, stored.managers)
     is_new = stored.created is None or stored.created >= since.replace(microsecond=0)
     if has_baseline and (is_new or _selection(stored.key) is Selection.ALL):
         return ObjectChange(Action.CREATED, stored, _content(stored), manager)
@@ -179,8 +172,7 @@ def _appeared(stored: StoredObject, since: datetime, *, has_baseline: bool = Tru
         return None
     if stored.created and manager.time - stored.created <= _CREATION:
         return ObjectChange(Action.CREATED, stored, manager=manager) if is_new else None
-    differences = tuple(Difference(path, None, value) for path, value in owned_fields(manager, stored) if value != {})
-    return ObjectChange(Action.EDITED, stored, differences, manager) if differences else None
+    return ObjectChange(Action.EDITED, stored, tuple(_set_by(manager, stored)), manager)
 
 
 def _vanished(stored: StoredObject, after: Objects) -> ObjectChange:

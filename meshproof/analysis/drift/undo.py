@@ -14,6 +14,9 @@ from meshproof.model.advice import Command, Kubectl, Precondition
 from meshproof.model.facts.objects import Purpose, StoredObject
 from meshproof.model.formatting import format_list
 
+_MAX_ARGUMENT = 100_000
+"""The characters above which a patch is passed as input. Linux limits an argument to 128 KiB."""
+
 _ELSEWHERE = {
     Purpose.MESHPROOF: "Restore it in your repository.",
     Purpose.CLOUD: "Restore the earlier value with the tool that manages your cloud network.",
@@ -48,6 +51,8 @@ def undo_of(change: ObjectChange, objects: Iterable[StoredObject]) -> Undo:
         [stored] if any(entry.path[:2] == ("spec", "template") for entry in change.differences) else []
     )
     notes = [f"It restarts the pods of {format_list(item.key.name for item in restarted)}."] if restarted else []
+    if change.is_recreated:
+        notes.append("It was deleted and created again, so a field that is immutable needs the same.")
     if stored.deployer:
         notes.append(f"It belongs to {stored.deployer}: undo the change there too, or it will return.")
     if kind in WORKLOADS and change.action is not Action.CREATED:
@@ -75,7 +80,10 @@ def _restore(change: ObjectChange, kind: Kind) -> Iterator[Command]:
         return
     operations = [{"op": "test", "path": f"/metadata/{field}", "value": value} for field, value in guards.items()]
     operations += (operation for difference in reversed(change.differences) for operation in _revert(difference))
-    yield Kubectl(region, ("patch", name, "--type=json", "-p", json.dumps(operations)), namespace)
+    if len(patch := json.dumps(operations)) > _MAX_ARGUMENT:
+        yield Kubectl(region, ("patch", name, "--type=json", "--patch-file=/dev/stdin"), namespace, stdin=f"{patch}\n")
+    else:
+        yield Kubectl(region, ("patch", name, "--type=json", "-p", patch), namespace)
 
 
 def _revert(difference: Difference) -> Iterator[dict[str, Any]]:
