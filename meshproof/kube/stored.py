@@ -82,7 +82,7 @@ def _masked(value: Any, name: str) -> Any:
 
 @lru_cache(maxsize=1024)
 def _is_credential(name: str) -> bool:
-    return is_credential_name(name) or MASK in redact_log(json.dumps({"name": name, "value": "x"}))
+    return is_credential_name(name) or MASK in redact_log(json.dumps([{name: "x"}, {"name": name, "value": "x"}]))
 
 
 def _content(item: KubeObject, kind: Kind) -> KubeObject:

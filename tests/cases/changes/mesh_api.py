@@ -49,6 +49,11 @@ def fleet_of(cni, tier=Tier.PROBES):
     return replace(fleet, plan=plan, tier=tier)
 
 
+@cache
+def roles_of(fleet, region):
+    return {role.name: role.rules for role in preflight.roles(fleet, region)}
+
+
 def fields_of(value):
     """Return the FieldsV1 of a value. Its lists are atomic."""
     return {f"f:{key}": fields_of(part) for key, part in value.items()} if isinstance(value, dict) else {}
@@ -70,7 +75,7 @@ class Api:
     def __init__(self, fleet, region):
         self.region, self.objects, self.failures, self.denied, self.writes = region, {}, {}, [], 0
         self.groups = {"apps", "policy", "networking.k8s.io"}
-        self.roles = {role.name: role.rules for role in preflight.roles(fleet, region)}
+        self.roles = dict(roles_of(fleet, region))
         self.now = INSTALLED
         self._install(fleet.plan)
         self.now = None
@@ -159,12 +164,12 @@ class Api:
 
     def _served(self, item, version):
         if (version, item["apiVersion"]) != (SERVED, CRDS):
-            return copy.deepcopy(item) if version == item["apiVersion"] else None
+            return item if version == item["apiVersion"] else None
         patch = {"apiVersion": None, "metadata": {"uid": "another"}}
         if item["kind"].endswith("Policy"):
             metadata = {"name": f"default.{item['metadata']['name']}", "labels": {"projectcalico.org/tier": "default"}}
             patch = merged(patch, {"metadata": metadata, "spec": {"tier": "default"}})
-        return copy.deepcopy(merged(item, patch))
+        return merged(item, patch)
 
     def _read(self, path):
         pattern = r"/apis?/((?:([^/]+)/)?v\d\w*)(?:/namespaces/([^/]+)(?=/))?/(\w+)(?:/([^/]+))?"
@@ -187,7 +192,7 @@ class Api:
         ]
         if (name and not found) or version.endswith("alpha1") or (group and group not in self.groups):
             raise ApiError(self.region, f"GET {path}", 404, "not found")
-        return found
+        return json.loads(json.dumps(found))
 
     def get(self, path, **_):
         return {"groups": [{"name": name} for name in self.groups if name]} if path == "/apis" else self._read(path)[0]

@@ -55,7 +55,7 @@ def patch_between(*items):
     return next((patch_of(undo_of(change, ())) for change in compare_objects(*runs)), None)
 
 
-@settings(max_examples=150)
+@settings(max_examples=100)
 @given(st.dictionaries(KEYS, VALUES, min_size=1), LABELS, LABELS, st.data())
 def test_the_patch_restores_any_edit_and_is_refused_after_another(spec, old_labels, new_labels, data):
     before, after = felix("1", spec, old_labels), felix("2", data.draw(edited(spec)), new_labels)

@@ -7,10 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.analysis.drift.compare import OUT_OF_SCOPE, Snapshot, compare
+from meshproof.analysis.drift.model import Action
+from meshproof.analysis.drift.objects import compare_objects
 from meshproof.analysis.policy.conformance.observed import FlowResult, resolve_trials
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.analysis.policy.conformance.scope import restrict_policies
+from meshproof.kube.stored import stored_policies
 from meshproof.model.facts import Policies, PolicyObject
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import DATABASE
@@ -18,7 +20,7 @@ from meshproof.provision.addons.policy import kubernetes_policy, policies
 from meshproof.storage.facts import read_facts, write_facts
 from meshproof.suites.policy import test_coverage as coverage
 from tests.cases.isolation import test_denied_connections as isolation
-from tests.cases.replays import replay_in_process
+from tests.cases.replays import STARTED, replay_in_process
 from tests.paths import ROOT
 
 pytestmark = pytest.mark.slow
@@ -97,11 +99,11 @@ def test_a_recording_that_may_have_omitted_the_policy_does_not_call_it_missing()
 
 def test_drift_does_not_call_an_omitted_policy_absent():
     mesh, (fleet, facts) = Mesh("calico"), read(TYPO)
-    before, after = (Snapshot("run", {}, fleet.plan, {"policies": each}, {}) for each in (mesh.facts, facts))
+    before, after = (stored_policies(each, fleet.plan, STARTED) for each in (mesh.facts, facts))
 
-    changes = [change for change in compare(before, after).changes if NAME in change.subject]
+    edits = [change.edit for change in compare_objects(before, after) if change.stored.key.name == NAME]
 
-    assert [change.after for change in changes if "us-west-1" in str(change.subject)] == [OUT_OF_SCOPE]
+    assert [edit.action for edit in edits if edit.region == "us-west-1"] == [Action.UNSEEN]
 
 
 @pytest.mark.parametrize("everywhere", [False, True])

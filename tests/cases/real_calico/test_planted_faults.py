@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.analysis.drift.compare import Snapshot, compare
 from meshproof.judge.diagnosis.policy_disagreements import find_disagreements
 from meshproof.model.fleet import Fleet
 from meshproof.model.layer import Layer
@@ -14,6 +13,7 @@ from meshproof.probes.observers.calico.configuration import read_filter
 from meshproof.probes.observers.policy import objects
 from meshproof.storage.facts import write_facts
 from meshproof.suites.policy import test_coverage, test_propagation, test_rules
+from tests.cases.changes.mesh_api import Mesh
 from tests.cases.replays import replay_in_process
 from tests.cases.tool_output.test_tool_output import Recording, recorded
 from tests.unit.analysis.judges import JUDGES
@@ -136,15 +136,9 @@ def test_dead_rule_for_other_pods_does_not_explain_the_database(monkeypatch):
     assert {violation.effects for violation in verdict.violations} == {("NET-FLOW-001", "NET-FLOW-002")}
 
 
-def test_switch_to_nftables_is_drift(monkeypatch):
-    mesh = Recording("real-calico-3.33")
-    monkeypatch.setattr(objects, "calico_group", lambda _cluster: "")
-
-    def snapshot(mode):
-        felix = {"metadata": {"name": "default"}, "spec": {"nftablesMode": mode}}
-        monkeypatch.setattr(objects, "calico_objects", lambda *_: [felix])
-        settings = tuple(("us-east-1", *setting) for setting in objects._felix_settings(None, []))
-        return Snapshot(mode, {}, mesh.plan, {"policies": replace(mesh.policies, settings=settings)}, {})
-
-    (change,) = compare(snapshot("Disabled"), snapshot("Enabled")).changes
-    assert (change.subject, change.after) == ("us-east-1: nftablesMode", "Enabled")
+@pytest.mark.slow
+def test_switch_to_nftables_is_drift():
+    mesh = Mesh()
+    mesh.api.patch("FelixConfiguration default", {"spec": {"nftablesMode": "Disabled"}})
+    mesh.passes().patch("FelixConfiguration default", {"spec": {"nftablesMode": "Enabled"}})
+    assert mesh.texts() == ["FelixConfiguration default, spec.nftablesMode: Disabled -> Enabled"]

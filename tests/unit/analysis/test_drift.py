@@ -4,12 +4,14 @@ import json
 import re
 from dataclasses import replace
 from datetime import UTC, datetime
-from functools import cache
+from functools import cache, partial
 from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
 from meshproof.analysis.drift.compare import FAMILIES, Snapshot, compare
+from meshproof.analysis.drift.objects import compare_objects
+from meshproof.kube.stored import stored_policies
 from meshproof.model.facts import Certificate, Gap, PolicyObject, SecretEntry, Tls
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import Outcome
@@ -63,8 +65,6 @@ def test_new_pod_addresses_and_blocks_are_not_drift():
         ("routing", "sessions", {"state": "Active"}, [("sessions", "down", True)]),
         ("routing", "sessions", {"imported": 99, "error": "Hold timer expired"}, []),
         ("federation", "remotes", {"ready": False}, [("sessions", "down", True)]),
-        ("networks", "peerings", {"active": False}, [("sessions", "down", True)]),
-        ("networks", "security_groups", {"rules": ()}, [("policies", "absent", False)]),
         ("inventory", "nodes", {"ready": False}, [("nodes", "down", True)]),
         ("forwarding", "routes", {"kind": "blackhole", "gateways": ()}, [("routes", "blackhole", False)]),
         ("forwarding", "links", {"mtu": 1400}, [("mtu", "1400", True)]),
@@ -132,19 +132,26 @@ def test_verdicts(old, new, category, worse):
     assert changes(*runs) == [(category, old, new, worse)]
 
 
+def policy_edits(before, after, plan):
+    """Return the fields that differ between the policies of two runs that have stored no other objects."""
+    runs = (stored_policies(facts, plan, datetime.now(UTC)) for facts in (before, after))
+    return [str(field) for change in compare_objects(*runs) for field in change.edit.fields]
+
+
 def test_policy_fields_count_but_synced_pod_addresses_do_not():
     def run(*cidrs, port=26257):
         rule = {"from": [{"ipBlock": {"cidr": cidr}} for cidr in cidrs], "ports": [{"port": port}]}
-        document = json.dumps({"metadata": {"resourceVersion": cidrs}, "spec": {"podSelector": {}, "ingress": [rule]}})
+        metadata = {"name": "db", "resourceVersion": str(cidrs)}
+        document = json.dumps({"metadata": metadata, "spec": {"podSelector": {}, "ingress": [rule]}})
         policy = PolicyObject("east", "NetworkPolicy", "networking.k8s.io/v1", "db", "db", document)
-        base = first_edited(recorded(), "policies", "endpoints", address=IPv4Address("192.168.99.9"), labels=())
-        return edited(base, "policies", objects=(policy,))
+        pod = replace(policies().endpoints[0], address=IPv4Address("192.168.99.9"), labels=())
+        return replace(policies(), objects=(policy,), endpoints=(pod,))
 
-    before, path = run("192.168.99.1/32"), "spec.ingress[0].ports[0].port"
-    assert changes(before, run("192.168.99.2/32", "192.168.99.3/32")) == []
-    assert changes(before, run("192.168.99.1/32", port=22)) == [("policies", f"{path}=26257", f"{path}=22", False)]
+    edits = partial(policy_edits, run("192.168.99.1/32"), plan=recorded().plan)
+    assert edits(run("192.168.99.2/32", "192.168.99.3/32")) == []
+    assert edits(run("192.168.99.1/32", port=22)) == ["spec.ingress[0].ports[0].port: 26257 -> 22"]
     for wider in (run(), run("192.168.99.0/24"), run("203.0.113.1/32"), run("192.168.99.9/32")):
-        assert len(changes(before, wider)) == 1
+        assert len(edits(wider)) == 1
 
 
 def test_upgrade_and_certificate_rotation():
@@ -159,15 +166,12 @@ def test_upgrade_and_certificate_rotation():
 
 def test_the_address_of_a_database_pod_in_a_policy_is_not_drift():
     def run(address):
-        policy = PolicyObject(
-            "east", "GlobalNetworkSet", "projectcalico.org/v3", "", "db", json.dumps({"spec": {"nets": [address]}})
-        )
+        document = json.dumps({"metadata": {"name": "db"}, "spec": {"nets": [address]}})
+        policy = PolicyObject("east", "GlobalNetworkSet", "projectcalico.org/v3", "", "db", document)
         pod = replace(policies().endpoints[0], address=IPv4Address(address))
-        return replace(
-            recorded(), plan=PLAN, facts={"policies": replace(policies(), objects=(policy,), endpoints=(pod,))}
-        )
+        return replace(policies(), objects=(policy,), endpoints=(pod,))
 
-    assert changes(run("192.168.99.1"), run("192.168.99.2")) == []
+    assert policy_edits(run("192.168.99.1"), run("192.168.99.2"), PLAN) == []
 
 
 def test_a_requirement_of_only_one_run_is_a_change_of_coverage():

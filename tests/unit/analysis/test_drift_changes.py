@@ -1,8 +1,13 @@
 """The change that a comparison of two runs reports for one edit of healthy facts."""
 
+from datetime import UTC, datetime
+
 import pytest
 
 from meshproof.analysis.drift.compare import FAMILIES, Snapshot, compare
+from meshproof.analysis.drift.derived import with_derived
+from meshproof.analysis.drift.objects import compare_objects
+from meshproof.model.facts.objects import Objects
 from tests.cases.edges.edits import edited
 from tests.cases.edges.test_edges import healthy
 
@@ -34,20 +39,12 @@ def snapshot(world):
         ("calico", "performance.pairs[0] {pod_rtt=0.5}", "0.6 ms -> 500.0 ms, worse"),
         ("cilium", "federation.remotes[0] {ready=false}", "ready -> down, worse"),
         ("cilium", "federation.certificates {not_after=''}", ""),
-        ("aws", "networks.peerings[0] {active=false}", "active -> down, worse"),
-        ("aws", "networks.route_tables[0].routes[0] removed", "local -> absent, worse"),
-        (
-            "aws",
-            "networks.security_groups[0].rules added {name=a, allow=false, protocol=6, sources=[10.0.0.0/8]}",
-            "deny protocol 6 from 10.0.0.0/8",
-        ),
         ("cockroachdb", "database.nodes {version=v24}", "v23.2.5 -> v24"),
         ("cockroachdb", "database.nodes {version=''}", ""),
         ("tls", "tls.presented.chain {fingerprint=0123456789abcdef0}", "0123456789abcdef, expires 2027-11-22)"),
         ("tls", "tls.presented.chain copied {subject=intermediate}", ""),
         ("tls", "tls {handshakes_only=true, secrets=[], presented=[]}", ""),
         ("tls", "tls.trusted_cas removed", "-> absent"),
-        ("policy", "policies {settings=[[us-east-1, version, '2'], [us-east-1, mode, audit]]}", "absent -> audit"),
     ],
 )
 def test_change(name, edits, change):
@@ -56,3 +53,28 @@ def test_change(name, edits, change):
         f"{change.subject}: {change.before} -> {change.after}" + ", worse" * change.regression for change in changes
     ]
     assert {line.endswith(change) for line in found} == ({True} if change else set()), found
+
+
+@pytest.mark.parametrize(
+    ("name", "edits", "change"),
+    [
+        ("aws", "networks.peerings[0] {active=false}", "active: true -> false"),
+        ("aws", "networks.peerings[0] removed", "was deleted"),
+        ("aws", "networks.route_tables[0].routes[0] removed", "} -> absent"),
+        ("aws", "networks.security_groups[0] {rules=[]}", "} -> absent"),
+        (
+            "aws",
+            "networks.security_groups[0].rules added {name=a, allow=false, protocol=6, sources=[10.0.0.0/8]}",
+            '"10.0.0.0/8"',
+        ),
+        ("cockroachdb", "database.zones[0] {statement=other}", "other"),
+        ("cockroachdb", "database {zones=[], goals=[], maximum_offset=null}", ""),
+    ],
+)
+def test_edit(name, edits, change):
+    def objects(world):
+        facts = (vars(world).get(family) for family in ("networks", "database"))
+        return with_derived(Objects(datetime.now(UTC)), *facts)
+
+    found = [entry.edit.text for entry in compare_objects(objects(healthy(name)), objects(edited(healthy(name), edits)))]
+    assert [change in text for text in found] == ([True] if change else []), found
