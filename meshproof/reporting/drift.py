@@ -28,10 +28,10 @@ def compare_runs(before: Comparable, after: FinishedRun, fleet: Fleet | None = N
     drift = replace(drift, baseline_start=before.start, has_baseline_failed=before.has_failed)
     if before.objects is None or current.objects is None:
         lacking = "this run" if before.objects else "the baseline"
-        return replace(drift, objects_not_compared=(f"the configuration: {lacking} has not stored it",))
+        return replace(drift, objects_not_compared=(f"the configuration: not stored by {lacking}",))
     notes = list(not_compared(before.objects, current.objects))
     if not (before.stored_objects or current.stored_objects):
-        notes.append("the clusters' objects other than policies: neither run has stored them")
+        notes.append("the clusters' objects other than policies: not stored by either run")
     edits = edits_of(compare_objects(before.objects, current.objects), current.objects, after, fleet)
     return replace(drift, edits=edits, objects_not_compared=tuple(notes))
 
@@ -72,7 +72,7 @@ def with_drift(
         return run  # it ended before it read anything
     drift = baseline and compare_runs(baseline, run, fleet)
     update: dict[str, object] = {"drift": drift}
-    if objects and not (baseline and baseline.stored_objects):
+    if objects and not (baseline and baseline.objects):
         update["recent_edits"] = edits_of(recent_changes(objects), objects, run, has_undo=False)[:MAX_RECENT]
     if history:
         first = None if compliance.passed else history.failing_since(compliance.run.start)

@@ -456,7 +456,8 @@ class Compliance(_Model):
             )
         if drift and drift.edits is not None:
             scope = "that could be compared " if drift.objects_not_compared else ""
-            return f"Nothing in the configuration {scope}has changed{period}. Secrets are not compared."
+            look = "Look at the nodes, the network between them and the Secrets." * self.has_failing_violation
+            return f"Nothing in the configuration {scope}has changed{period}. {look or 'Secrets are not compared.'}"
         return f"The configuration was not compared{period}." if period else ""
 
     def fails_gate(self, cause: RootCauseEntry) -> bool:

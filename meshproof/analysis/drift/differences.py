@@ -14,7 +14,7 @@ type Path = tuple[str | int, ...]
 _CONTEXT = 30
 """The characters that are shown on either side of the difference in a long line."""
 
-_MAX_VALUE = 1000
+_MAX_VALUE = 600
 """The characters that are shown of a value."""
 
 _MAX_STEPS = 1_000_000
@@ -144,7 +144,8 @@ def _shared_start(first: str, second: str) -> int:
 
 def format_path(path: Path) -> str:
     """Format a path as `spec.ports[0].targetPort`."""
-    return "".join(f"[{key}]" if isinstance(key, int) else f".{key}" for key in path).removeprefix(".")
+    keys = (f"[{key}]" if isinstance(key, int) else f".{format_value(key)}" for key in path)
+    return "".join(keys).removeprefix(".")
 
 
 def format_value(value: Any) -> str:

@@ -1,4 +1,4 @@
-"""Compare the configuration of two runs. An object that a run could not read is never reported as changed."""
+"""Compare the configuration of two runs. An object that a run could not read is never reported as deleted."""
 
 import json
 import re
@@ -65,7 +65,7 @@ def is_minor(difference: Difference) -> bool:
 
 
 def compare_objects(before: Objects, after: Objects) -> list[ObjectChange]:
-    """Return the changes of configuration from one run to another."""
+    """Return the changes of configuration. Of what the earlier run has not read, `managedFields` shows them."""
     old, new = ({stored.key: stored for stored in run.objects} for run in (before, after))
     replaced, words = _replaced_clusters(before, after), _selector_words((*before.objects, *after.objects))
     changes = []
@@ -74,8 +74,12 @@ def compare_objects(before: Objects, after: Objects) -> list[ObjectChange]:
             continue
         if key in old and key in new:
             changes.append(_changed(old[key], new[key], words))
-        elif before.has_looked_for(key) and after.has_looked_for(key) and _selection(key) is not Selection.LABELS:
-            changes.append(_appeared(new[key], before.read_at) if key in new else _vanished(old[key], after))
+        elif _selection(key) is Selection.LABELS:
+            continue
+        elif key in new:
+            changes.append(_appeared(new[key], before.read_at, has_baseline=before.has_looked_for(key)))
+        elif after.has_looked_for(key):
+            changes.append(_vanished(old[key], after))
     return list(filter(None, changes))
 
 
@@ -85,7 +89,7 @@ def not_compared(before: Objects, after: Objects) -> Iterator[str]:
         yield f"the objects of {format_list(replaced)}: the baseline is of another cluster"
     for run, other, name in ((before, after, "the baseline"), (after, before, "this run")):
         if kinds := sorted({stored.key.kind for stored in other.objects}.difference(run.kinds)):
-            yield f"{format_list(kinds)}: {name} has not stored them"
+            yield f"{format_list(kinds)}: not stored by {name}"
     unread = {unread.key: unread.reason for unread in (*before.unread, *after.unread)}
     places = grouped(((key._replace(region=""), reason), key.region) for key, reason in unread.items())
     for (key, reason), regions in places.items():

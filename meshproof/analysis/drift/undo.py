@@ -42,7 +42,7 @@ def undo_of(change: ObjectChange, objects: Iterable[StoredObject]) -> Undo:
     if (kind := kind_of(stored.key)) is None:
         return Undo(note=_ELSEWHERE[stored.purpose])
     if change.action in (Action.EDITED, Action.UNSEEN):
-        return Undo(note="Only one of the two runs has stored this object.")
+        return Undo(note="There is no command, since only one of the two runs has stored this object.")
     if stored.controller:
         return Undo(note=f"An operator writes it from {stored.controller}: undo the change there.")
     readers = _readers(stored, objects) if kind is CONFIG_MAP and change.action is Action.CHANGED else []
@@ -58,7 +58,7 @@ def undo_of(change: ObjectChange, objects: Iterable[StoredObject]) -> Undo:
     if kind in WORKLOADS and change.action is not Action.CREATED:
         readers = [stored]
     commands += (_rollout(reader, "status", "--timeout=10m") for reader in readers)
-    return Undo(tuple(commands), " ".join(notes))
+    return Undo(tuple(commands), " ".join(" ".join(notes).split()))  # an annotation can have line breaks
 
 
 def _restore(change: ObjectChange, kind: Kind) -> Iterator[Command]:

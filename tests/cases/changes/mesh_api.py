@@ -25,7 +25,11 @@ from tests.paths import ROOT
 
 INSTALLED = datetime(2020, 1, 1, tzinfo=UTC)
 CRDS, SERVED = "crd.projectcalico.org/v1", "projectcalico.org/v3"
-DNS, COREDNS, COREFILE = "Service kube-system/kube-dns", "Deployment kube-system/coredns", "ConfigMap kube-system/coredns"
+DNS, COREDNS, COREFILE = (
+    "Service kube-system/kube-dns",
+    "Deployment kube-system/coredns",
+    "ConfigMap kube-system/coredns",
+)
 POLICY = "GlobalNetworkPolicy isolation"
 SERVER_BLOCK = ".:53 {\n    errors\n    kubernetes cluster.local\n    forward . /etc/resolv.conf\n    cache 30\n}\n"
 VERSIONS = {
@@ -175,7 +179,9 @@ class Api:
         pattern = r"/apis?/((?:([^/]+)/)?v\d\w*)(?:/namespaces/([^/]+)(?=/))?/(\w+)(?:/([^/]+))?"
         version, group, namespace, resource, name = re.fullmatch(pattern, path).groups()
         wanted = "get" if name else "list", group or "", resource
-        rules = (rule for role in self.roles.values() for rule in role if (rule.verb, rule.group, rule.resource) == wanted)
+        rules = (
+            rule for role in self.roles.values() for rule in role if (rule.verb, rule.group, rule.resource) == wanted
+        )
         if not any(rule.namespace in (None, namespace) and rule.name in (None, name) for rule in rules):
             self.denied.append(path)
             raise ApiError(self.region, f"GET {path}", 403, "forbidden")

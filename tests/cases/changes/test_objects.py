@@ -240,7 +240,7 @@ def test_a_long_list_is_aligned_only_if_that_is_cheap(mesh, nets, count):
     mesh.api.patch(POLICY, rules(NETS))
     mesh.passes().patch(POLICY, rules(nets))
     (change,) = mesh.changes()
-    assert (len(change.edit.fields), len(change.edit.text) < 2200) == (count, True)
+    assert (len(change.edit.fields), len(change.edit.text) < 1400) == (count, True)
     assert all(field.before != field.after for field in change.edit.fields)
 
 
@@ -264,6 +264,13 @@ def test_nobody_owns_a_removed_field(mesh, other, author):
     api.patch(COREDNS, other, "b")
     (change,) = mesh.changes()
     assert change.edit.author.partition(" on ")[0] == author
+
+
+def test_what_the_baseline_could_not_read_is_known_by_its_managers(mesh):
+    mesh.api.failures["/services$"] = 503
+    mesh.passes().failures.clear()
+    mesh.api.patch(DNS, {"spec": {"selector": {"k8s-app": "x"}}})
+    assert mesh.texts() == [f"{DNS}, spec.selector.k8s-app is x"]
 
 
 def test_without_a_baseline_recent_edits_are_listed(mesh):

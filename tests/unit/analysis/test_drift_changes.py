@@ -76,5 +76,7 @@ def test_edit(name, edits, change):
         facts = (vars(world).get(family) for family in ("networks", "database"))
         return with_derived(Objects(datetime.now(UTC)), *facts)
 
-    found = [entry.edit.text for entry in compare_objects(objects(healthy(name)), objects(edited(healthy(name), edits)))]
+    found = [
+        entry.edit.text for entry in compare_objects(objects(healthy(name)), objects(edited(healthy(name), edits)))
+    ]
     assert [change in text for text in found] == ([True] if change else []), found
