@@ -13,6 +13,7 @@ import pytest
 
 from meshproof.analysis.drift.derived import ENVIRONMENT_FILE
 from meshproof.cli.main import main
+from meshproof.judge.answers import Answer
 from meshproof.model.facts.objects import Purpose, StoredObject
 from meshproof.reporting.baseline import Comparable, find_baseline
 from meshproof.reporting.drift import format_drift, with_drift
@@ -51,8 +52,7 @@ def judged(tmp_path_factory):
         name: judge_in_process(path, tmp_path_factory.mktemp(name))
         for name, path in (("pass", HEALTHY), ("fail", BROKEN))
     }
-    for run in runs.values():  # only one of the recordings has them
-        facts_file(run.folder / "facts", "database").unlink(missing_ok=True)
+    shutil.copy(facts_file(runs["pass"].folder / "facts", "database"), runs["fail"].folder / "facts")  # it has none
     return runs | {"no setup": finished_run(tmp_path_factory.mktemp("setup"), problem="no probe pod has started")}
 
 
@@ -192,10 +192,12 @@ def test_a_baseline_that_failed_is_no_pass(nights):
 
 
 def test_after_a_game_day(nights, tmp_path):
-    outages = judge_in_process(ROOT / "tests/recordings/real-calico", tmp_path / "replay").compliance.outages
-    nights.run("pass", outages=outages[:1])
+    game_day = judge_in_process(ROOT / "tests/recordings/real-calico", tmp_path / "replay")
+    nights.judged = nights.judged | {"game day": game_day}
+    nights.run("pass")
+    nights.run("game day", answers=tuple(changed(entry, answer=Answer.YES) for entry in game_day.compliance.answers))
     nights.api.patch(PEER, AS_NUMBER)
-    assert_all_say(nights.views("pass"), "Survival was last proven on 5 January 2026", "s of downtime; 1 change since")
+    assert_all_say(nights.views("pass"), "Survival was last proven on 6 January 2026", "s of downtime; 1 change since")
     later = nights.run("pass").compliance
     assert (later.passed, later.drift.changes, len(later.last_game_day.changes)) == (True, (), 1)
 

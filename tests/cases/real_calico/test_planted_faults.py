@@ -10,7 +10,6 @@ from meshproof.judge.diagnosis.policy_disagreements import find_disagreements
 from meshproof.model.fleet import Fleet
 from meshproof.model.layer import Layer
 from meshproof.probes.observers.calico.configuration import read_filter
-from meshproof.probes.observers.policy import objects
 from meshproof.storage.facts import write_facts
 from meshproof.suites.policy import test_coverage, test_propagation, test_rules
 from tests.cases.changes.mesh_api import Mesh
