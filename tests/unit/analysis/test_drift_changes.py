@@ -67,7 +67,7 @@ def test_change(name, edits, change):
             "networks.security_groups[0].rules added {name=a, allow=false, protocol=6, sources=[10.0.0.0/8]}",
             '"10.0.0.0/8"',
         ),
-        ("cockroachdb", "database.goals[0] {database=other}", "was"),
+        ("cockroachdb", "database.goals[0] {goal=zone}", "SQL database meshproof, goal: region -> zone"),
         ("cockroachdb", "database {zones=[], goals=[], maximum_offset=null}", ""),
     ],
 )

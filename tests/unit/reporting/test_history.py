@@ -10,10 +10,11 @@ from itertools import count
 
 import pytest
 
-from meshproof.analysis.drift.model import Category, Change, Drift
+from meshproof.analysis.drift.model import Action, Category, Change, Drift, Edit
 from meshproof.cli.main import main
 from meshproof.concurrency import map_concurrently
 from meshproof.judge.answers import Answer
+from meshproof.model.facts.objects import Purpose
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.history import History, Night, list_environments, store
 from meshproof.reporting.history.schedule import Gap, Schedule
@@ -93,8 +94,8 @@ def ids(history, before=None):
 
 def test_record_has_the_results_and_stays_small(game_day):
     write_results(game_day, {})
-    changes = tuple(Change(Category.ROUTES, "x" * 5000, "a", "b") for _ in range(5000))
-    night = Night.of(replace(game_day, compliance=changed(game_day.compliance, drift=Drift("earlier", changes))))
+    edits = (Edit("east", "IPPool", "x" * 5000, Purpose.CNI, Action.CREATED),) * 5000
+    night = Night.of(replace(game_day, compliance=changed(game_day.compliance, drift=Drift("earlier", edits=edits))))
 
     assert night.verdicts == {row.id: row.verdict for row in game_day.compliance.requirements}
     assert (night.is_whole, night.causes[0].requirement, night.change_count) == (True, "DB-SURV-004", 5000)
@@ -241,7 +242,8 @@ def test_unreadable_records_are_named_and_left_alone(run, history, listing):
 
 def test_listing(run, game_day, listing):
     cause = changed(game_day.compliance.root_cause, observed="a\x1b[2Jb\nc")
-    drift = Drift("earlier", (Change(Category.ROUTES, "route", "a", "b"),))
+    edit = Edit("east", "IPPool", "new", Purpose.CNI, Action.CREATED)
+    drift = Drift("earlier", (Change(Category.ROUTES, "route", "a", "b"),), edits=(edit,))
     violated = {name: getattr(game_day.compliance, name) for name in ("requirements", "gate")}
     run(0)
     run(2, 1, root_cause=cause, drift=drift, **violated)
