@@ -14,6 +14,9 @@ from meshproof.model.advice import Command, Kubectl, Precondition
 from meshproof.model.facts.objects import Purpose, StoredObject
 from meshproof.model.formatting import format_list
 
+_MAX_ARGUMENT = 100_000
+"""The characters above which a patch is passed as input. Linux limits an argument to 128 KiB."""
+
 _ELSEWHERE = {
     Purpose.MESHPROOF: "Restore it in your repository.",
     Purpose.CLOUD: "Restore the earlier value with the tool that manages your cloud network.",
@@ -39,7 +42,7 @@ def undo_of(change: ObjectChange, objects: Iterable[StoredObject]) -> Undo:
     if (kind := kind_of(stored.key)) is None:
         return Undo(note=_ELSEWHERE[stored.purpose])
     if change.action in (Action.EDITED, Action.UNSEEN):
-        return Undo(note="Only one of the two runs has stored this object.")
+        return Undo(note="There is no command, since only one of the two runs has stored this object.")
     if stored.controller:
         return Undo(note=f"An operator writes it from {stored.controller}: undo the change there.")
     readers = _readers(stored, objects) if kind is CONFIG_MAP and change.action is Action.CHANGED else []
@@ -48,12 +51,14 @@ def undo_of(change: ObjectChange, objects: Iterable[StoredObject]) -> Undo:
         [stored] if any(entry.path[:2] == ("spec", "template") for entry in change.differences) else []
     )
     notes = [f"It restarts the pods of {format_list(item.key.name for item in restarted)}."] if restarted else []
+    if change.is_recreated:
+        notes.append("It was deleted and created again, so a field that is immutable needs the same.")
     if stored.deployer:
         notes.append(f"It belongs to {stored.deployer}: undo the change there too, or it will return.")
     if kind in WORKLOADS and change.action is not Action.CREATED:
         readers = [stored]
     commands += (_rollout(reader, "status", "--timeout=10m") for reader in readers)
-    return Undo(tuple(commands), " ".join(notes))
+    return Undo(tuple(commands), " ".join(" ".join(notes).split()))  # an annotation can have line breaks
 
 
 def _restore(change: ObjectChange, kind: Kind) -> Iterator[Command]:
@@ -75,7 +80,10 @@ def _restore(change: ObjectChange, kind: Kind) -> Iterator[Command]:
         return
     operations = [{"op": "test", "path": f"/metadata/{field}", "value": value} for field, value in guards.items()]
     operations += (operation for difference in reversed(change.differences) for operation in _revert(difference))
-    yield Kubectl(region, ("patch", name, "--type=json", "-p", json.dumps(operations)), namespace)
+    if len(patch := json.dumps(operations)) > _MAX_ARGUMENT:
+        yield Kubectl(region, ("patch", name, "--type=json", "--patch-file=/dev/stdin"), namespace, stdin=f"{patch}\n")
+    else:
+        yield Kubectl(region, ("patch", name, "--type=json", "-p", patch), namespace)
 
 
 def _revert(difference: Difference) -> Iterator[dict[str, Any]]:
