@@ -36,7 +36,7 @@ def losses_of(facts: FactReader) -> list[TracedLoss]:
     return list(traced_losses((facts.read(TRACES, Traces) or Traces()).traces))
 
 
-def infer_steps(plan: Plan, facts: FactReader) -> list[Clue]:
+def find_clues(plan: Plan, facts: FactReader) -> list[Clue]:
     """Return the policies that deny failed queries, then the steps of the set-up that seem to be missing."""
     clues: list[Clue] = []
     if policies := facts.read("policies", Policies):

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 
 from meshproof.judge.aggregation import aggregate_results
 from meshproof.judge.changed_regions import with_changed_regions
-from meshproof.judge.clues import find_all_contradictions, infer_steps, inventory_of, losses_of
+from meshproof.judge.clues import find_all_contradictions, find_clues, inventory_of, losses_of
 from meshproof.judge.database import database_outlook
 from meshproof.judge.diagnosis.overlap import Topology
 from meshproof.judge.gate import EXIT_MET, EXIT_UNDECIDED, EXIT_VIOLATED, Gate
@@ -122,7 +122,7 @@ def judge_results(run: Run, catalogue: Catalogue, fleet: Fleet | None, session: 
         requested=request.requirements if request.has_all_suites else (),
         topology=Topology.of(fleet.plan, inventory_of(facts)) if fleet else None,
         losses=losses_of(facts),
-        steps=infer_steps(fleet.plan, facts) if fleet and has_failed else (),
+        steps=find_clues(fleet.plan, facts) if fleet and has_failed else (),
     )
     return gate_for(run, fleet, results, request)
 

@@ -5,9 +5,11 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
+from meshproof.analysis.drift.derived import PROGRAM
 from meshproof.analysis.drift.differences import Difference, describe
-from meshproof.analysis.drift.kinds import layers_of
+from meshproof.analysis.drift.kinds import NODE, SERVICE, kind_of, layers_of
 from meshproof.analysis.drift.objects import ObjectChange, is_minor
+from meshproof.model.facts.objects import Purpose
 from meshproof.model.layer import Layer
 
 _WORD = re.compile(r"\w[\w.-]*\w")
@@ -43,9 +45,12 @@ class Failure:
 def can_account(change: ObjectChange, failure: Failure) -> bool:
     """Return whether a change can have caused a failure, in any region.
 
-    It can if the failure names its object, or is in or above a layer that the object configures.
+    It can if the failure names its object, or is in or above a layer that the object configures. Tuning can only keep
+    pods from running. A new version of meshproof can find a fault, but does not cause one.
     """
     layers = layers_of(change.stored)
+    if change.stored.key == PROGRAM or (_is_tuning(change) and failure.layer not in (None, Layer.AVAILABILITY)):
+        return _is_named(change, failure)
     if _is_named(change, failure) or failure.layer in layers:
         return True
     lowest = min(_ORDER.index(layer) for layer in layers if layer is not Layer.AVAILABILITY)
@@ -59,9 +64,8 @@ def rank(changes: Iterable[ObjectChange], failures: Sequence[Failure]) -> list[O
 
     def likelihood(change: ObjectChange) -> float:
         matches = (_match(change, failure) - position for position, failure in enumerate(failures))
-        is_tuning = bool(change.differences) and all(map(is_minor, change.differences))
         # An operator's object only repeats the edit of its source.
-        return max(matches, default=0) - 6 * is_tuning - 6 * bool(change.stored.controller)
+        return max(matches, default=0) - 6 * _is_tuning(change) - 6 * bool(change.stored.controller)
 
     return sorted(changes, key=likelihood, reverse=True)
 
@@ -82,6 +86,13 @@ def _match(change: ObjectChange, failure: Failure) -> float:
         + 5 * bool(values & failure.all_words)
         + 2 * bool(fields & failure.words)
     )
+
+
+def _is_tuning(change: ObjectChange) -> bool:
+    """Return whether only minor fields have changed. Labels are minor unless they are what the object is selected by."""
+    is_selected = kind_of(change.stored.key) in (NODE, SERVICE) or change.stored.purpose is Purpose.POLICY
+    minor = (is_minor(entry) and not (is_selected and entry.path[0] == "metadata") for entry in change.differences)
+    return bool(change.differences) and all(minor)
 
 
 def _is_named(change: ObjectChange, failure: Failure) -> bool:
