@@ -89,7 +89,7 @@ def _match(change: ObjectChange, failure: Failure) -> float:
 
 
 def _is_tuning(change: ObjectChange) -> bool:
-    """Return whether only minor fields have changed. Labels are minor unless they are what the object is selected by."""
+    """Return whether only minor fields have changed. Labels are minor unless the object is selected by them."""
     is_selected = kind_of(change.stored.key) in (NODE, SERVICE) or change.stored.purpose is Purpose.POLICY
     minor = (is_minor(entry) and not (is_selected and entry.path[0] == "metadata") for entry in change.differences)
     return bool(change.differences) and all(minor)

@@ -51,7 +51,7 @@ FELIX_SETTINGS = (
     *("defaultEndpointToHostAction", "workloadSourceSpoofing", "bpfEnforceRPF", "chainInsertMode"),
     *("allowIPIPPacketsFromWorkloads", "allowVXLANPacketsFromWorkloads"),
     *FAILSAFE_SETTINGS.values(),
-    *("nftablesMode", "bpfEnabled", "iptablesBackend"),  # the data plane, for the comparison of runs
+    "bpfEnabled",
 )
 
 _SPOOFING = "a pod may use the source address of another"
