@@ -48,13 +48,20 @@ def poll[T](
         error = state.outcome.exception()
         return not until(state.outcome.result()) if error is None else transient(error)
 
+    def give_up(state: RetryCallState) -> T:
+        assert state.outcome is not None
+        name = getattr(fetch, "__qualname__", type(fetch).__name__)
+        log.debug("stopped waiting for %s after %.1f s", name, state.seconds_since_start)
+        result: T = state.outcome.result()
+        return result
+
     attempts = Retrying(
         wait=wait_fixed(wait) if isinstance(wait, timedelta | float | int) else wait or POLL_BACKOFF,
         stop=stop_after_delay(within) & stop_after_attempt(min_attempts),
         retry=unfinished,
         sleep=sleep,
         before_sleep=log_retry,
-        retry_error_callback=lambda state: state.outcome.result() if state.outcome else None,
+        retry_error_callback=give_up,
     )
     return attempts(fetch)
 

@@ -56,12 +56,16 @@ SETTLED = "database.settled"
 """The file in facts/ that caches the result of `settle`."""
 
 
-def wait_for_replication(read_status: Callable[[], str], should_abort: Callable[[], bool] = lambda: False) -> str:
+def wait_for_replication(
+    read_status: Callable[[], str], should_abort: Callable[[], bool] = lambda: False, *, is_established: bool = False
+) -> str:
     """Wait until the database is fully replicated or stalls. Return what is still missing, or "".
 
     Args:
         read_status: returns what is missing now, or "".
         should_abort: returns True if waiting is futile. Not called before ABORT_DELAY.
+        is_established: the database was not started for this run. Its first status then counts as unchanged while it
+            is being read, which takes all of `STALL_TIMEOUT` if the members do not answer.
     """
     start = time.monotonic()
     missing, since = "", start
@@ -70,7 +74,7 @@ def wait_for_replication(read_status: Callable[[], str], should_abort: Callable[
         nonlocal missing, since
         now = time.monotonic()
         if status != missing:
-            missing, since = status, now
+            missing, since = status, start if is_established and not missing else now
         if not status or now - since >= STALL_TIMEOUT.total_seconds():
             return True
         return now - start >= ABORT_DELAY.total_seconds() and should_abort()
@@ -159,7 +163,7 @@ def _wait(database: DatabaseAdapter, clusters: Clusters, probe_set: ProbeSet, is
         is_lasting = any(absence.is_lasting for absence in _find_absences(clusters, probe_set))
         return clusters.cancelled or is_lasting or is_cut_off()
 
-    return wait_for_replication(read_status, is_futile)
+    return wait_for_replication(read_status, is_futile, is_established=not _may_be_new(clusters))
 
 
 def _may_be_new(clusters: Clusters) -> bool:

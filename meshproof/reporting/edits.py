@@ -98,6 +98,8 @@ def _with_advice(cause: RootCauseEntry, suspects: Sequence[Edit], *, is_file_pro
         others = [sentence for sentence in re.split(r"(?<=\.) ", cause.remedy) if _FILE not in sentence]
         first = look if suspects else f"The {_FILE} is unchanged since it passed, so look at what runs in the clusters."
         return cause.model_copy(update={"remedy": " ".join((first, *others))})
+    if suspects and not (cause.fix or cause.is_known):  # the advice follows a guess
+        return cause.model_copy(update={"remedy": f"{look} {cause.remedy}"})
     return cause
 
 

@@ -6,7 +6,7 @@ from dataclasses import asdict, replace
 from typing import Any
 
 from meshproof.model.facts import CloudNetworks, Database, FactFamily
-from meshproof.model.facts.database import TEMPORARY_PREFIX
+from meshproof.model.facts.database import COCKROACHDB, TEMPORARY_PREFIX
 from meshproof.model.facts.objects import ObjectKey, Objects, Purpose, StoredObject, Unread
 
 ENVIRONMENT_FILE = ObjectKey("", "", "the environment file", "", "")
@@ -55,7 +55,7 @@ def _of_database(database: Any) -> Iterator[StoredObject]:
     contents: dict[tuple[str, str], dict[str, Any]] = {}
     for zone in database.zones:
         contents["zones", zone.target] = {"statement": zone.statement}
-    for goal in database.goals:
+    for goal in database.goals if database.engine == COCKROACHDB else ():  # PostgreSQL's follow from its last failover
         contents["goals", goal.database] = asdict(goal) | {"regions": list(goal.regions)}
     if database.maximum_offset is not None:
         contents["maximum_offset", "--max-offset"] = {"seconds": database.maximum_offset}

@@ -68,6 +68,7 @@ def test_change(name, edits, change):
             '"10.0.0.0/8"',
         ),
         ("cockroachdb", "database.goals[0] {goal=zone}", "SQL database meshproof, goal: region -> zone"),
+        ("cockroachdb", "database {engine=postgresql}; database.goals[0] {primary=other}", ""),
         ("cockroachdb", "database {zones=[], goals=[], maximum_offset=null}", ""),
     ],
 )

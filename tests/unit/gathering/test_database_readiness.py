@@ -65,6 +65,19 @@ def test_stops_on_stall():
     assert wait_for_replication(FakeDatabase("no primary", "no standby")) == "no standby"
 
 
+@pytest.mark.parametrize(("is_established", "readings"), [(True, 1), (False, 2)])
+def test_a_reading_that_times_out_counts_towards_the_stall(monkeypatch, is_established, readings):
+    clock = []
+    monkeypatch.setattr(database_readiness, "time", SimpleNamespace(monotonic=lambda: sum(clock)))
+
+    def read_status():
+        clock.append(database_readiness.STALL_TIMEOUT.total_seconds())
+        return "no response"
+
+    assert wait_for_replication(read_status, is_established=is_established) == "no response"
+    assert len(clock) == readings
+
+
 def test_stops_on_timeout(monkeypatch):
     monkeypatch.setattr(database_readiness, "REPLICATION_TIMEOUT", timedelta(seconds=0.3))
     assert wait_for_replication(FakeDatabase(*map(str, range(10_000)))).isdigit()
