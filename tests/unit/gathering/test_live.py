@@ -241,7 +241,7 @@ def test_names_the_regions_in_which_probe_pods_remain(run, calls, monkeypatch, s
 
 
 def test_missing_permission_is_provision_error(run, calls, monkeypatch):
-    def refuse(_mesh: object) -> None:
+    def refuse(_mesh: object, _policies: object) -> None:
         raise MissingPermissions("eu: the verifier may not\n  list nodes at the cluster scope")
 
     monkeypatch.setattr(preflight, "check", refuse)

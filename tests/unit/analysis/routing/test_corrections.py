@@ -7,7 +7,7 @@ import pytest
 from meshproof.model.advice import Fix, Kubectl
 from meshproof.model.plan import RouteReflectors
 from meshproof.probes.observers.calico.configuration import read_identity, read_peering
-from meshproof.reporting.compliance import _has_credential
+from meshproof.reporting.confirm import has_credential
 from tests.unit.analysis.judges import verdicts
 from tests.unit.analysis.world import RESOURCE_VERSION, healthy_world, network, remove_item, where
 
@@ -117,4 +117,4 @@ def test_a_variable_that_overrides_the_tunnel_sources_gets_no_fix_of_the_object(
 )
 def test_a_corefile_with_a_credential_is_not_printed(line, is_withheld):
     patch = f'{{"data": {{"Corefile": "example.org {{\\n  etcd {{\\n    {line}\\n  }}\\n}}\\n"}}}}'
-    assert _has_credential(Kubectl(EAST.name, ("patch", "configmap", "coredns", "-p", patch))) is is_withheld
+    assert has_credential(Kubectl(EAST.name, ("patch", "configmap", "coredns", "-p", patch))) is is_withheld
