@@ -173,7 +173,8 @@ def _divide_violations(
     """Return the violations, divided into the parts that can have different causes."""
     outcomes = {row.requirement.id: row.verdict for row in rows}
     # What has a working spare can have only the effects that it would have if all probes had passed.
-    with_traffic = outcomes | dict.fromkeys(catalogue.failure_modes[_TRAFFIC_LOSS].controls, Outcome.MET)
+    loss = catalogue.failure_modes.get(_TRAFFIC_LOSS)  # the catalogue of `watch` has none
+    with_traffic = outcomes | dict.fromkeys(loss.controls if loss else (), Outcome.MET)
     findings = {}
     for row in (row for row in rows if row.verdict is Outcome.VIOLATED):
         found = [with_clues(row.requirement.id, violation, steps) for violation in _violations(row)]

@@ -105,10 +105,7 @@ def _read_cluster(
     if plan.cni is Cni.CALICO_BGP:
         for kind in (kinds.INSTALLATION, kinds.CLUSTER_INFORMATION):
             scope[key_of(region, kind, "", SINGLETON)] = Purpose.CNI
-    whole = {Cni.CALICO_BGP: (kinds.FELIX, *kinds.CALICO_ROUTING), Cni.CILIUM_CLUSTERMESH: (kinds.NODE_CONFIG,)}
-    requests = {
-        key_of(region, kind, "", "") for kind in (kinds.NODE, *whole.get(plan.cni, (kinds.FELIX, kinds.NODE_CONFIG)))
-    }
+    requests = {key_of(region, kind, "", "") for kind in (kinds.NODE, *_whole_kinds(plan.cni))}
     requests.update(filter(None, map(_request_for, scope)))
 
     def read(request: ObjectKey) -> _Reading:
@@ -125,6 +122,17 @@ def _read_cluster(
     has_gap = any(gap.region == region for gap in policies().gaps_in("objects"))
     unread = [Unread(ObjectKey(region, "", "new policies", "", ""), FAILED_REQUEST)] * has_gap
     return _Reading(objects, reading.absent, (*reading.unread, *unread))
+
+
+def _whole_kinds(cni: Cni) -> tuple[Kind, ...]:
+    """Return the kinds of which every object configures the CNI."""
+    match cni:
+        case Cni.CALICO_BGP:
+            return kinds.FELIX, *kinds.CALICO_ROUTING
+        case Cni.CILIUM_CLUSTERMESH:
+            return (kinds.NODE_CONFIG,)
+        case Cni.NATIVE:  # either may enforce policy
+            return kinds.FELIX, kinds.NODE_CONFIG
 
 
 def _request_for(key: ObjectKey) -> ObjectKey | None:

@@ -51,6 +51,8 @@ def undo_of(change: ObjectChange, objects: Iterable[StoredObject]) -> Undo:
         [stored] if any(entry.path[:2] == ("spec", "template") for entry in change.differences) else []
     )
     notes = [f"It restarts the pods of {format_list(item.key.name for item in restarted)}."] if restarted else []
+    if restarted and stored.content.get("spec", {}).get("podManagementPolicy") == "OrderedReady":
+        notes.append("Delete a pod that is not Ready yourself: this StatefulSet waits for it, and does not replace it.")
     if change.is_recreated:
         notes.append("It was deleted and created again, so a field that is immutable needs the same.")
     if stored.deployer:

@@ -9,7 +9,7 @@ from meshproof.judge.answers import Answer
 from meshproof.reporting.model import Compliance
 from tests.cases.incidents.test_incidents import RECORDINGS
 from tests.cases.replays import replay_in_process
-from tests.trials.draw import draw
+from tests.trials.draw import draw, draw_noise
 from tests.trials.faults.reference import LabHealth
 from tests.trials.faults.survey import Failure
 from tests.trials.properties import ScriptTrial, Trial, broken_properties
@@ -25,7 +25,7 @@ SCRIPT = ScriptTrial("remote-pool-settings", "", [("us-east-1", "/ippools/own")]
 
 
 def options(**values):
-    return Namespace(**{"region": None, "seed": "1", "sample": 9, "pairs": False, "edits": False} | values)
+    return Namespace(**{"region": None, "seed": "1", "sample": 9, "pairs": False, "edits": False, "noise": 0} | values)
 
 
 def test_a_draw_leaves_out_what_was_tried_in_any_region():
@@ -40,6 +40,18 @@ def test_edits_are_drawn_apart_and_from_each_object_in_turn():
     drawn = draw(NAMES | edits, {}, options(edits=True, sample=3))
     assert sorted(edits[name].path for name in drawn) == ["/peer", "/pool", "/workload"]
     assert sorted(draw(NAMES | edits, {}, options())) == ["a.w", "a.x", "a.y", "a.z"]
+
+
+def test_noise_is_harmless_and_of_other_objects():
+    edits = {
+        f"{region}.{name}": replace(POOL, name=name, region=region, path=name[0])
+        for region in "ab"
+        for name in ("p1", "p2", "q1", "r1")
+    }
+    exits = {"p1": 1, "p2": 0, "q1": 0}
+
+    assert draw(edits, exits, options(edits=True, noise=9)) == ["a.p1"]
+    assert sorted(draw_noise(edits, exits, "a.p1", options(noise=9))) == ["a.q1", "b.p2", "b.q1"]
 
 
 def test_a_pair_has_harmful_failures_of_different_regions():
