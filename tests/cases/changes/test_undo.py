@@ -188,3 +188,11 @@ def test_an_operator_s_object_is_undone_at_its_source(mesh):
     mesh.api.patch("DaemonSet calico-system/calico-node", {"metadata": {"ownerReferences": [owner]}})
     mesh.passes().patch("DaemonSet calico-system/calico-node", {"spec": {"minReadySeconds": 1}}, "operator")
     assert (words(undo(mesh)), "Installation default" in undo(mesh).note) == ([], True)
+
+
+@pytest.mark.parametrize("policy", ["OrderedReady", "Parallel"])
+def test_a_stateful_set_that_waits_for_its_broken_pod_is_pointed_out(mesh, policy):
+    (name,) = (name for name in mesh.api.objects if name.startswith("StatefulSet"))
+    mesh.api.patch(name, {"spec": {"podManagementPolicy": policy}})
+    mesh.passes().patch(name, {"spec": {"template": {"spec": {"hostname": "other"}}}})
+    assert ("Delete a pod that is not Ready" in undo(mesh).note) is (policy == "OrderedReady")
