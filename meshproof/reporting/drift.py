@@ -10,7 +10,7 @@ from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.baseline import Comparable
 from meshproof.reporting.edits import edits_of, with_advice_after
-from meshproof.reporting.history import History
+from meshproof.reporting.history import History, Night
 from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.model import Compliance, GameDayEntry
 from meshproof.storage.facts import facts_file
@@ -70,17 +70,30 @@ def with_drift(
     compliance, objects = run.compliance, Comparable.of(run).stored_objects
     if not (compliance.has_results or objects):
         return run  # it ended before it read anything
+    first = history.failing_since(compliance.run.start) if history and not compliance.passed else None
+    if history and baseline is None and compliance.gate.filters:
+        baseline, first = _of_limited_job(history, compliance)
     drift = baseline and compare_runs(baseline, run, fleet)
     update: dict[str, object] = {"drift": drift}
     if objects and not (baseline and baseline.objects):
         update["recent_edits"] = edits_of(recent_changes(objects), objects, run, has_undo=False)[:MAX_RECENT]
     if history:
-        first = None if compliance.passed else history.failing_since(compliance.run.start)
         update["failing_since"] = first and first.start
         update["last_game_day"] = None if compliance.outages else _last_game_day(history, run)
     compliance = compliance.model_copy(update=update)
     is_file_known = bool(baseline and baseline.stored_objects and objects and not baseline.has_failed)
     return replace(run, compliance=with_advice_after(compliance, is_file_known=is_file_known).sanitized())
+
+
+def _of_limited_job(history: History, compliance: Compliance) -> tuple[Comparable | None, Night | None]:
+    """Return the baseline of a job that is never whole, and its first failure since: among runs with its filters."""
+    first = None
+    for night in history.nights(compliance.run.start):
+        if night.has_filters(compliance.gate.filters):
+            if night.passed:
+                return Comparable.recall(history, night), first
+            first = None if compliance.passed else night
+    return None, first
 
 
 def _last_game_day(history: History, run: FinishedRun) -> GameDayEntry | None:

@@ -190,6 +190,11 @@ class Night(_Model):
         """Whether the gate passed."""
         return self.exit == EXIT_MET
 
+    def has_filters(self, filters: Iterable[str]) -> bool:
+        """Return whether exactly these arguments limited the run, and it ended with a decision of the gate."""
+        wanted = _first(filters, MAX_CAUSES)
+        return bool(wanted) and self.filters == wanted and self.exit in (EXIT_MET, EXIT_VIOLATED, EXIT_UNDECIDED)
+
     @property
     def can_be_baseline(self) -> bool:
         """Whether this is a whole run that passed."""

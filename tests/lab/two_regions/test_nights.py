@@ -20,7 +20,7 @@ def test_an_edit_is_named_until_it_is_undone(install, meshproof, admin, tmp_path
         return " ".join(run.stdout.split()), json.loads((tmp_path / "latest/compliance.json").read_text())
 
     _, passed = night(0)
-    step = Patch(region, POOL, {"spec": {"natOutgoing": False, "blockSize": 25}})
+    step = Patch(region, POOL, {"spec": {"ipipMode": "Never", "blockSize": 25}})
     saved = step.apply(admin)
     request.addfinalizer(lambda: step.heal(admin, saved))
     (screen, first), (_, second) = night(1), night(1)
@@ -29,7 +29,7 @@ def test_an_edit_is_named_until_it_is_undone(install, meshproof, admin, tmp_path
     assert [report["drift"]["baseline"] for report in (first, second)] == [passed["run"]["id"]] * 2
     assert [report["failing_since"] for report in (first, second)] == [None, first["run"]["start"]]
     (edit,) = second["drift"]["edits"]
-    assert [field["path"] for field in edit["fields"]] == ["spec.blockSize", "spec.natOutgoing"]
+    assert [field["path"] for field in edit["fields"]] == ["spec.blockSize", "spec.ipipMode"]
     assert edit["manager"]
     assert second["drift"]["objects_not_compared"] == []
 
