@@ -100,7 +100,7 @@ class Night(_Model):
         written: when compliance.json was written. It orders the runs that started in the same second.
         result: the gate's; or UNFINISHED if the run was killed or is in progress, UNREADABLE if its folder is damaged.
         is_whole: nothing limited the run, and it ended with a decision of the gate.
-        filters: the arguments that limited the run.
+        filters: the first arguments that limited the run. `filters_sha256` is the digest of all.
         problem: an error of the run itself, such as a failed setup.
         changes: the first of `change_count` changes of configuration since the run `compared_with`.
         waivers: the first of `waiver_count` waivers, those that were applied first.
@@ -119,6 +119,7 @@ class Night(_Model):
     result: Literal["PASSED", "INCOMPLETE", "FAILED", "INTERRUPTED", "UNFINISHED", "UNREADABLE"]
     is_whole: bool = False
     filters: tuple[str, ...] = ()
+    filters_sha256: str | None = None
     problem: str = ""
     answers: tuple[NightAnswer, ...] = ()
     causes: tuple[NightCause, ...] = ()
@@ -156,6 +157,7 @@ class Night(_Model):
             result=gate.result,
             is_whole=not filters and compliance.has_results and info.exit in (EXIT_MET, EXIT_VIOLATED, EXIT_UNDECIDED),
             filters=_first(filters, MAX_CAUSES),
+            filters_sha256=_digest_of_all(filters) if filters else None,
             problem=_short(info.problem or ""),
             answers=tuple(
                 NightAnswer(question=entry.question, answer=entry.answer, figure=_short(entry.figure))
@@ -192,8 +194,7 @@ class Night(_Model):
 
     def has_filters(self, filters: Iterable[str]) -> bool:
         """Return whether exactly these arguments limited the run, and it ended with a decision of the gate."""
-        wanted = _first(filters, MAX_CAUSES)
-        return bool(wanted) and self.filters == wanted and self.exit in (EXIT_MET, EXIT_VIOLATED, EXIT_UNDECIDED)
+        return self.filters_sha256 == _digest_of_all(filters) and self.exit in (EXIT_MET, EXIT_VIOLATED, EXIT_UNDECIDED)
 
     @property
     def can_be_baseline(self) -> bool:
@@ -228,6 +229,10 @@ def digest_of(path: Path) -> str | None:
 def _short(text: str) -> str:
     text = on_one_line(redact(text))  # before the cut, which could leave a part of a credential unrecognized
     return text if len(text) <= MAX_CHARACTERS else f"{text[: MAX_CHARACTERS - 1]}…"
+
+
+def _digest_of_all(texts: Iterable[str]) -> str:
+    return hashlib.sha256("\0".join(texts).encode()).hexdigest()
 
 
 def _first(texts: Iterable[str], limit: int) -> tuple[str, ...]:
