@@ -131,11 +131,11 @@ def test_baseline_is_the_last_whole_pass(run, history):
     failed = run(4, 11)
     run(5, filters=("--region us-east-1",))
     run(6, 1)
-    mended = run(7)
+    passing = run(7)
 
     before = FIRST + timedelta(days=6)
     assert (history.baseline(before).id, history.failing_since(before).id) == (passed, failed)
-    assert (history.baseline().id, history.failing_since()) == (mended, None)
+    assert (history.baseline().id, history.failing_since()) == (passing, None)
 
 
 def test_runs_of_one_second_keep_their_order(run, history):
