@@ -12,13 +12,14 @@ from meshproof.analysis.drift.compare import FAMILIES, Snapshot
 from meshproof.analysis.drift.derived import with_derived
 from meshproof.kube.stored import stored_policies
 from meshproof.model.facts import CloudNetworks, Database, Policies
-from meshproof.model.facts.objects import OBJECTS, Objects
+from meshproof.model.facts.objects import Objects
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.errors import ReportError
 from meshproof.reporting.history import History, Night
+from meshproof.reporting.history.night import objects_file
 from meshproof.reporting.loader import COMPLIANCE_JSON, FinishedRun, load_run
-from meshproof.storage.facts import FactReader, facts_file, read_optional
+from meshproof.storage.facts import FactReader, read_optional
 from meshproof.storage.manifest import verify_manifest
 
 
@@ -45,7 +46,7 @@ class Comparable:
     def of(cls, run: FinishedRun) -> Self:
         """Return a finished run. A replay has the time of its recording."""
         info, verdicts = run.compliance.run, {row.id: row.verdict for row in run.compliance.requirements}
-        start, file = (info.replay_of or info).start, facts_file(run.folder / "facts", OBJECTS)
+        start, file = (info.replay_of or info).start, objects_file(run.folder)
         return cls(info.id, start, verdicts, run.folder, file, bool(run.compliance.outages), not run.compliance.passed)
 
     @classmethod
@@ -60,7 +61,7 @@ class Comparable:
         except (OSError, ValueError) as error:
             raise ReportError(f"{folder} is damaged: {error}; restore an unmodified copy") from None
         name, start = (manifest.run, manifest.start) if manifest else (folder.name, None)
-        return cls(name, start, folder=folder.resolve(), objects_file=facts_file(folder.resolve() / "facts", OBJECTS))
+        return cls(name, start, folder=folder.resolve(), objects_file=objects_file(folder.resolve()))
 
     @classmethod
     def recall(cls, history: History, night: Night) -> Self:
@@ -105,10 +106,3 @@ class Comparable:
 
     def _read[F](self, family: str, kind: type[F]) -> F | None:
         return FactReader(self.folder / "facts").read(family, kind) if self.folder else None
-
-
-def find_baseline(history: History, before: datetime | None = None, *, other_than: str = "") -> Comparable | None:
-    """Return the last whole run that passed, up to the time `before` and apart from one run's id."""
-    nights = (night for night in history.nights(before) if night.can_be_baseline and night.id != other_than)
-    night = next(nights, None)
-    return Comparable.recall(history, night) if night else None

@@ -2,15 +2,17 @@
 
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import datetime
 
 from meshproof.analysis.drift.compare import FAMILIES, compare
 from meshproof.analysis.drift.model import Category, Drift
 from meshproof.analysis.drift.objects import compare_objects, not_compared, recent_changes
+from meshproof.model.facts.objects import Objects
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.baseline import Comparable
 from meshproof.reporting.edits import edits_of, with_advice_after
-from meshproof.reporting.history import History, Night
+from meshproof.reporting.history import History
 from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.model import Compliance, GameDayEntry
 from meshproof.storage.facts import facts_file
@@ -19,9 +21,12 @@ MAX_RECENT = 20
 """The edits that a run without a baseline lists."""
 
 
-def compare_runs(before: Comparable, after: FinishedRun, fleet: Fleet | None = None) -> Drift:
-    """Return the changes from one run to another. `fleet` is for the undo, if the later run's setup has failed."""
-    current = Comparable.of(after)
+def compare_runs(before: Comparable, after: FinishedRun) -> Drift:
+    """Return the changes from one run to another."""
+    return _compare(before, Comparable.of(after), after, None)
+
+
+def _compare(before: Comparable, current: Comparable, after: FinishedRun, fleet: Fleet | None) -> Drift:
     drift = Drift(before.id, not_compared=("the verdicts and the measurements: this run has none",))
     if after.compliance.has_results:
         drift = _compare_results(before, current, after.compliance)
@@ -65,44 +70,31 @@ def with_drift(
 ) -> FinishedRun:
     """Return the run with its changes since `baseline` or, if they are unknown, with the recent edits.
 
-    `history` is None for a replay. `fleet` is as for `compare_runs`.
+    `history` is None for a replay. `fleet` is for the undo, if the run's setup has failed.
     """
-    compliance, objects = run.compliance, Comparable.of(run).stored_objects
+    compliance, current = run.compliance, Comparable.of(run)
+    objects = current.stored_objects
     if not (compliance.has_results or objects):
         return run  # it ended before it read anything
-    first = history.failing_since(compliance.run.start) if history and not compliance.passed else None
-    if history and baseline is None and compliance.gate.filters:
-        baseline, first = _of_limited_job(history, compliance)
-    drift = baseline and compare_runs(baseline, run, fleet)
-    update: dict[str, object] = {"drift": drift}
+    update: dict[str, object] = {"drift": baseline and _compare(baseline, current, run, fleet)}
     if objects and not (baseline and baseline.objects):
         update["recent_edits"] = edits_of(recent_changes(objects), objects, run, has_undo=False)[:MAX_RECENT]
     if history:
+        start = compliance.run.start
+        first = None if compliance.passed else history.failing_since(start, filters=compliance.gate.filters)
         update["failing_since"] = first and first.start
-        update["last_game_day"] = None if compliance.outages else _last_game_day(history, run)
+        update["last_game_day"] = None if compliance.outages else _last_game_day(history, start, objects)
     compliance = compliance.model_copy(update=update)
     is_file_known = bool(baseline and baseline.stored_objects and objects and not baseline.has_failed)
     return replace(run, compliance=with_advice_after(compliance, is_file_known=is_file_known).sanitized())
 
 
-def _of_limited_job(history: History, compliance: Compliance) -> tuple[Comparable | None, Night | None]:
-    """Return the baseline of a job that is never whole, and its first failure since: among runs with its filters."""
-    first = None
-    for night in history.nights(compliance.run.start):
-        if night.has_filters(compliance.gate.filters):
-            if night.passed:
-                return Comparable.recall(history, night), first
-            first = None if compliance.passed else night
-    return None, first
-
-
-def _last_game_day(history: History, run: FinishedRun) -> GameDayEntry | None:
-    last = history.last_game_day(run.compliance.run.start, proven=False)
+def _last_game_day(history: History, before: datetime, now: Objects | None) -> GameDayEntry | None:
+    last = history.last_game_day(before, proven=False)
     proof = last if last is None or last.proved_survival else history.last_game_day(last.start)
     if last is None or proof is None:
         return None
     then = Comparable(proof.id, proof.start, objects_file=history.objects_of(proof)).stored_objects
-    now = Comparable.of(run).stored_objects
     return GameDayEntry(
         run=proof.id,
         start=proof.start,

@@ -15,7 +15,7 @@ from meshproof.kube.redaction import redact
 from meshproof.logs import timed
 from meshproof.model.formatting import escape_controls, on_one_line
 from meshproof.reporting.errors import ReportError
-from meshproof.reporting.history.store import COPY, HISTORY, RECORD, History
+from meshproof.reporting.history.store import COPY, HISTORY, RECORD, History, still_needed
 from meshproof.reporting.integrity import ALLURE_PAGE, CHECKSUMS, SIGNATURE, verify_checksums
 from meshproof.reporting.loader import load_run
 from meshproof.storage.evidence import MEDIA_TYPES
@@ -111,8 +111,7 @@ def download_history(history: History, url: str) -> set[str]:
         fetch(f"{name}{RECORD}" for name in missing[:1])  # a role that may only list is not refused a thousand times
         if not refusals:
             fetch(f"{name}{RECORD}" for name in missing[1:])
-        needed = filter(None, (history.baseline(), history.last_game_day()))
-        lacking = {night.id for night in needed if not history.objects_of(night)}
+        lacking = {night.id for night in still_needed(history.nights()) if not history.objects_of(night)}
         fetch(f"{name}{COPY}" for name in lacking & stored(COPY))
     except (BotoCoreError, ClientError, OSError, ValueError) as error:
         refusals.append(error)

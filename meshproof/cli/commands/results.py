@@ -8,7 +8,7 @@ from meshproof.analysis.drift.model import Drift
 from meshproof.cli.output import StatusLine, json_option
 from meshproof.model.formatting import escape_controls
 from meshproof.reporting.allure.page import build_allure
-from meshproof.reporting.baseline import Comparable, find_baseline
+from meshproof.reporting.baseline import Comparable
 from meshproof.reporting.drift import compare_runs, format_drift
 from meshproof.reporting.errors import ReportError
 from meshproof.reporting.history import History
@@ -80,8 +80,8 @@ def _drift_of(run: FinishedRun) -> Drift:
     if drift and (drift.baseline_start or drift.edits is not None):
         return drift
     history = History(run.folder.parent, run.compliance.environment.name)
-    if baseline := not info.replay_of and find_baseline(history, info.start, other_than=info.id):
-        return compare_runs(baseline, run)
+    if baseline := not info.replay_of and history.baseline(info.start, other_than=info.id):
+        return compare_runs(Comparable.recall(history, baseline), run)
     raise ReportError(f"no whole run passed before {info.id}; to compare it with another, name both folders")
 
 

@@ -13,6 +13,7 @@ from meshproof.judge.answers import SURVIVAL, Answer
 from meshproof.judge.gate import EXIT_MET, EXIT_UNDECIDED, EXIT_VIOLATED
 from meshproof.kube.redaction import redact
 from meshproof.model.facts import Mtu, PacketLoss, PathPerformance
+from meshproof.model.facts.objects import OBJECTS
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import grouped, on_one_line
 from meshproof.model.subjects import InOutage
@@ -20,15 +21,14 @@ from meshproof.model.verdict import Outcome
 from meshproof.reporting.integrity import CHECKSUMS
 from meshproof.reporting.loader import COMPLIANCE_JSON, FinishedRun
 from meshproof.reporting.model import Compliance, OutageEntry, WaiverEntry
-
-OBJECTS = "facts/objects.json.gz"
-"""The configuration of the clusters, in a run folder."""
+from meshproof.storage.facts import facts_file
 
 MAX_CAUSES = 3
 MAX_CHANGES = 10
 MAX_WAIVERS = 20
 MAX_CHARACTERS = 200
 
+_DECISIONS = EXIT_MET, EXIT_VIOLATED, EXIT_UNDECIDED
 _DURABILITY = "DB-SURV-005"
 _FAILOVER = {
     **dict.fromkeys((OutageMode.PODS.value, OutageMode.POWER.value, OutageMode.HANG.value), "DB-SURV-001"),
@@ -106,7 +106,7 @@ class Night(_Model):
         waivers: the first of `waiver_count` waivers, those that were applied first.
         requirements: their ids, separated by spaces, by verdict. Read `verdicts`.
         checksums_sha256: the digest of the run's SHA256SUMS, which its signature covers.
-        objects_sha256: the digest of its `OBJECTS`, if it has that file.
+        objects_sha256: the digest of its `objects_file`, if it has one.
     """
 
     version: Literal[1]
@@ -155,7 +155,7 @@ class Night(_Model):
             meshproof=info.version,
             exit=info.exit,
             result=gate.result,
-            is_whole=not filters and compliance.has_results and info.exit in (EXIT_MET, EXIT_VIOLATED, EXIT_UNDECIDED),
+            is_whole=not filters and compliance.has_results and info.exit in _DECISIONS,
             filters=_first(filters, MAX_CAUSES),
             filters_sha256=_digest_of_all(filters) if filters else None,
             problem=_short(info.problem or ""),
@@ -179,7 +179,7 @@ class Night(_Model):
             ),
             waiver_count=len(waivers),
             checksums_sha256=digest_of(run.folder / CHECKSUMS),
-            objects_sha256=digest_of(run.folder / OBJECTS),
+            objects_sha256=digest_of(objects_file(run.folder)),
         )
 
     @property
@@ -192,14 +192,9 @@ class Night(_Model):
         """Whether the gate passed."""
         return self.exit == EXIT_MET
 
-    def has_filters(self, filters: Iterable[str]) -> bool:
-        """Return whether exactly these arguments limited the run, and it ended with a decision of the gate."""
-        return self.filters_sha256 == _digest_of_all(filters) and self.exit in (EXIT_MET, EXIT_VIOLATED, EXIT_UNDECIDED)
-
-    @property
-    def can_be_baseline(self) -> bool:
-        """Whether this is a whole run that passed."""
-        return self.is_whole and self.passed
+    def covers(self, filters: Iterable[str]) -> bool:
+        """Return whether the gate decided on all that these filters select: the run was whole, or had just them."""
+        return self.is_whole or (self.exit in _DECISIONS and self.filters_sha256 == _digest_of_all(filters))
 
     @property
     def proved_survival(self) -> bool:
@@ -216,6 +211,11 @@ class Night(_Model):
     def order(self) -> tuple[datetime, datetime]:
         """The key that sorts runs from the oldest to the newest."""
         return self.start, self.written or self.start
+
+
+def objects_file(folder: Path) -> Path:
+    """Return the path of the clusters' configuration in a run folder."""
+    return facts_file(folder / "facts", OBJECTS)
 
 
 def digest_of(path: Path) -> str | None:

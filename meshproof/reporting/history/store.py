@@ -5,7 +5,7 @@ directories of two runners merge by copying.
 """
 
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from itertools import groupby, takewhile
@@ -15,7 +15,7 @@ from pydantic import ValidationError
 
 from meshproof.private_files import hand_back, ignore_in_git
 from meshproof.reporting.errors import ReportError
-from meshproof.reporting.history.night import OBJECTS, Night, digest_of
+from meshproof.reporting.history.night import Night, digest_of, objects_file
 from meshproof.reporting.loader import COMPLIANCE_JSON, FinishedRun, load_run
 from meshproof.storage.facts import OUTAGE_PREFIX
 from meshproof.storage.files import write_files
@@ -66,14 +66,22 @@ class History:
         """Yield the runs, newest first. Each is read when it is needed."""
         return self._nights(before, lambda _folder: True)
 
-    def baseline(self, before: datetime | None = None) -> Night | None:
-        """Return the last whole run that passed."""
-        return next((night for night in self.nights(before) if night.can_be_baseline), None)
+    def baseline(
+        self, before: datetime | None = None, *, filters: Sequence[str] = (), other_than: str = ""
+    ) -> Night | None:
+        """Return the last whole run that passed or, for a job that is never whole, the last pass with its filters."""
+        limited = None
+        for night in self.nights(before):
+            if night.passed and night.covers(filters) and night.id != other_than:
+                if night.is_whole:
+                    return night
+                limited = limited or night
+        return limited
 
-    def failing_since(self, before: datetime | None = None) -> Night | None:
-        """Return the first of the whole runs that have failed since the baseline; None if there is none."""
-        whole = (night for night in self.nights(before) if night.is_whole)
-        failed = list(takewhile(lambda night: not night.passed, whole))
+    def failing_since(self, before: datetime | None = None, *, filters: Sequence[str] = ()) -> Night | None:
+        """Return the first failure since the last pass, among the runs that cover `filters`; None if there is none."""
+        covering = (night for night in self.nights(before) if night.covers(filters))
+        failed = list(takewhile(lambda night: not night.passed, covering))
         return failed[-1] if failed else None
 
     def last_game_day(self, before: datetime | None = None, *, proven: bool = True) -> Night | None:
@@ -88,7 +96,7 @@ class History:
 
     def objects_of(self, night: Night) -> Path | None:
         """Return the run's objects.json.gz: the kept copy, or else that in its folder; None unless it is unmodified."""
-        for path in (self.directory / f"{night.id}{COPY}", self.reports / night.id / OBJECTS):
+        for path in (self.directory / f"{night.id}{COPY}", objects_file(self.reports / night.id)):
             with suppress(OSError):
                 if night.objects_sha256 and digest_of(path) == night.objects_sha256:
                     return path
@@ -119,12 +127,11 @@ class History:
         write_files({self.directory / name: content for name, content in files.items()})
 
     def prune(self) -> None:
-        """Delete the copies of configurations, except those of the baseline and the last proof of survival."""
+        """Delete the copies of configurations, except those of `still_needed`."""
         # A copy without a record is being added, and one with an unreadable record may be another version's baseline.
         nights = filter(None, map(self._read_record, self.ids(COPY) & self.ids(RECORD)))
-        kept = sorted(nights, key=lambda night: night.order)
-        needed = [night for night in kept if night.can_be_baseline][-1:]
-        needed += [night for night in kept if night.proved_survival][-1:]
+        kept = sorted(nights, key=lambda night: night.order, reverse=True)
+        needed = still_needed(kept)
         needless = [night for night in kept if night not in needed]
         # A run in progress may have chosen one of them before it was superseded.
         if needless and not any(is_running(self.reports / name) for name in self._folders()):
@@ -173,9 +180,19 @@ class History:
 
     def _store(self, night: Night, folder: Path) -> None:
         files = {}
-        if night.objects_sha256 and (night.can_be_baseline or night.proved_survival):
-            files[f"{night.id}{COPY}"] = (folder / OBJECTS).read_bytes()
+        if night.objects_sha256 and still_needed([night]):
+            files[f"{night.id}{COPY}"] = objects_file(folder).read_bytes()
         self.write(files | {f"{night.id}{RECORD}": f"{night.model_dump_json(exclude_defaults=True)}\n".encode()})
+
+
+def still_needed(newest_first: Iterable[Night]) -> list[Night]:
+    """Return the runs that a later one can be compared with: the last proof of survival, and the last pass.
+
+    That is a whole one, if there is any.
+    """
+    nights = list(newest_first)
+    passes = sorted((night for night in nights if night.passed), key=lambda night: not night.is_whole)
+    return passes[:1] + [night for night in nights if night.proved_survival][:1]
 
 
 def list_environments(reports: Path) -> list[str]:

@@ -15,7 +15,7 @@ from meshproof.analysis.drift.derived import ENVIRONMENT_FILE
 from meshproof.cli.main import main
 from meshproof.judge.answers import Answer
 from meshproof.model.facts.objects import Purpose, StoredObject
-from meshproof.reporting.baseline import Comparable, find_baseline
+from meshproof.reporting.baseline import Comparable
 from meshproof.reporting.drift import format_drift, with_drift
 from meshproof.reporting.history import History
 from meshproof.reporting.loader import FinishedRun, load_run
@@ -70,7 +70,8 @@ class Nights:
         self.count += 1
         folder = self.reports / f"{start:%Y%m%dT%H%M%SZ}-prod-{self.count:06x}"
         shutil.copytree(source.folder, folder, ignore=shutil.ignore_patterns("manifest.json"))
-        baseline = baseline or find_baseline(self.history)
+        if not baseline and (night := self.history.baseline()):
+            baseline = Comparable.recall(self.history, night)
         if has_objects:
             self.mesh.baseline = (baseline and baseline.stored_objects) or self.mesh.baseline
             objects, file = self.mesh.read(), StoredObject(ENVIRONMENT_FILE, Purpose.MESHPROOF, self.file)

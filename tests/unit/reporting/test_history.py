@@ -138,6 +138,30 @@ def test_baseline_is_the_last_whole_pass(run, history):
     assert (history.baseline().id, history.failing_since()) == (passing, None)
 
 
+def test_a_limited_job_counts_whole_runs_and_its_own(run, history):
+    dns, other = ("-k dns",), ("-k mtu",)
+    own_pass = run(0, filters=dns)
+    run(1, filters=other)
+    assert (history.baseline(), history.baseline(filters=dns).id) == (None, own_pass)
+    whole_pass = run(2)
+    run(3, filters=dns)
+    run(4, 1, filters=other)
+    first = run(5, 1, filters=dns)
+    whole_failure = run(6, 1)
+    run(7, 1, filters=dns)
+    assert (history.baseline(filters=dns).id, history.failing_since(filters=dns).id) == (whole_pass, first)
+    assert history.failing_since().id == whole_failure
+
+
+def test_configuration_of_a_limited_pass_is_kept_until_a_whole_one(run, history):
+    run(0, filters=("-k dns",))
+    limited = run(1, filters=("-k dns",))
+    assert history.ids(store.COPY) == {limited}
+    whole = run(2)
+    run(3, filters=("-k dns",))
+    assert history.ids(store.COPY) == {whole}
+
+
 def test_runs_of_one_second_keep_their_order(run, history):
     runs = [run(0), run(0, 1), run(0), run(0, 1)]
     assert ids(history, FIRST) == runs[::-1]
