@@ -8,6 +8,7 @@ from functools import cache, partial
 from http import HTTPStatus
 from typing import assert_never
 
+from meshproof.analysis.drift.kinds import OTHER_POLICIES
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.database import STATEFUL_SET, controller_of, list_database_pods
@@ -30,7 +31,6 @@ from meshproof.probes.runtime.permissions import (
     BASE_RULES,
     CALICO_GROUPS,
     CILIUM_GROUP,
-    OTHER_POLICIES,
     DatabaseNames,
     FeatureRole,
     RbacRule,
@@ -238,7 +238,7 @@ def _missing_permissions(clusters: Clusters, cluster: Cluster) -> list[RbacRule]
 def _unused_groups(cluster: Cluster, cni: Cni) -> set[str]:
     """Return the API groups of policy engines that a run does not read in this cluster."""
     used = served_groups(cluster).union(cni.traits.api_groups)
-    others = {version.partition("/")[0] for version, *_ in OTHER_POLICIES}
+    others = {kind.group for kind in OTHER_POLICIES}
     return ({CILIUM_GROUP, *others, *CALICO_GROUPS} - used) | (set(CALICO_GROUPS) - {calico_group(cluster)})
 
 

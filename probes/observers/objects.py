@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from http import HTTPStatus
+from itertools import chain
 
 from meshproof.analysis.drift import kinds
 from meshproof.analysis.drift.kinds import Kind, Selection
@@ -201,27 +202,33 @@ def _scope_of_pods(cluster: Cluster, fleet: Fleet) -> _Scope:
     members = [
         (pod, purpose) for pod in pods if (purpose := by_name.get((pod["metadata"]["namespace"], workload_of(pod))))
     ]
-    helpers: list[KubeObject] = []
+    helpers: list[tuple[KubeObject, Purpose]] = []  # a run may not read their ConfigMaps
     if plan.database and Capability.DATABASE_PODS in fleet.effective_capabilities:
         database = select_database_pods(cluster, plan.database, pods)
+        others = [pod for pod in pods if pod not in database and _serves_database(pod, plan, plan.database, region)]
         members += ((pod, Purpose.DATABASE) for pod in database)
-        roles, namespace = plan.policy.roles if plan.policy else (), plan.database.namespace(region)
-        # Such as the store in which its members elect a leader.
-        with_role = (pod for pod in pods if any(has_role(pod, role) for role in roles if role.name != CLIENT))
-        helpers = [pod for pod in with_role if pod["metadata"]["namespace"] == namespace and pod not in database]
-        scope |= dict.fromkeys(_of_database(cluster, plan.database, [*database, *helpers]), Purpose.DATABASE)
-    for pod, purpose in members:
-        namespace = pod["metadata"]["namespace"]
-        names = [found.name for found in pod_references(pod["spec"], namespace) if found.kind == CONFIG_MAP]
-        names += [CILIUM_CONFIG] * (workload_of(pod) == CILIUM.agent)  # an init container reads it through the API
-        scope |= {key_of(region, kinds.CONFIG_MAP, namespace, name): purpose for name in names}
+        helpers += ((pod, Purpose.DATABASE) for pod in others)
+        scope |= dict.fromkeys(_of_database(cluster, plan.database, [*database, *others]), Purpose.DATABASE)
+    scope |= {key: purpose for pod, purpose in members for key in _config_maps_of(pod, region)}
     scope |= {key_of(region, kinds.CONFIG_MAP, plan.dns.namespace, name): Purpose.DNS for name in plan.dns.config_maps}
-    members += ((pod, Purpose.DATABASE) for pod in helpers)  # a run may not read their ConfigMaps
     for service in cluster.items(SERVICES):
-        if purpose := _purpose_of_service(service, plan, region, members):
+        if purpose := _purpose_of_service(service, plan, region, chain(members, helpers)):
             metadata = service["metadata"]
             scope[key_of(region, kinds.SERVICE, metadata["namespace"], metadata["name"])] = purpose
     return scope
+
+
+def _serves_database(pod: KubeObject, plan: Plan, database: DatabasePlan, region: str) -> bool:
+    """Return whether a pod has a role beside the database, such as the store in which its members elect a leader."""
+    roles = (role for role in (plan.policy.roles if plan.policy else ()) if role.name != CLIENT)
+    return pod["metadata"]["namespace"] == database.namespace(region) and any(has_role(pod, role) for role in roles)
+
+
+def _config_maps_of(pod: KubeObject, region: str) -> list[ObjectKey]:
+    namespace = pod["metadata"]["namespace"]
+    names = [found.name for found in pod_references(pod["spec"], namespace) if found.kind == CONFIG_MAP]
+    names += [CILIUM_CONFIG] * (workload_of(pod) == CILIUM.agent)  # an init container reads it through the API
+    return [key_of(region, kinds.CONFIG_MAP, namespace, name) for name in names]
 
 
 def _workloads(plan: Plan, pods: Sequence[KubeObject]) -> dict[tuple[Kind, str, str], Purpose]:

@@ -27,15 +27,6 @@ _LEASE_GROUP = "coordination.k8s.io"
 CILIUM_CONFIG = "cilium-config"
 CILIUM_GLOBAL_NAMESPACE = "clustermesh.cilium.io/global"
 
-OTHER_POLICIES = (
-    ("crd.antrea.io/v1beta1", "clusternetworkpolicies", "ClusterNetworkPolicy"),
-    ("crd.antrea.io/v1beta1", "networkpolicies", "NetworkPolicy"),
-    ("networking.gke.io/v1alpha1", "fqdnnetworkpolicies", "FQDNNetworkPolicy"),
-    ("networking.k8s.aws/v1alpha1", "applicationnetworkpolicies", "ApplicationNetworkPolicy"),
-    ("networking.k8s.aws/v1alpha1", "clusternetworkpolicies", "ClusterNetworkPolicy"),
-)
-"""API version, resource and kind of the policies of other engines. They can allow traffic, and are not evaluated."""
-
 POD_SELECTING = (
     ("", "services"),
     ("", "replicationcontrollers"),

@@ -79,11 +79,13 @@ CALICO_ROUTING = (
     Kind("IPPool", "ippools", _CALICO, Selection.ALL, (Layer.ADDRESSING, Layer.RIB, *_DATA_PLANE)),
     Kind("RemoteClusterConfiguration", "remoteclusterconfigurations", _CALICO, Selection.ALL, _SESSIONS),
 )
-POLICIES = (
+BUILT_IN_POLICIES = (
     Kind("NetworkPolicy", "networkpolicies", ("networking.k8s.io/v1",)),
     Kind("ClusterNetworkPolicy", "clusternetworkpolicies", ("policy.networking.k8s.io/v1alpha2",)),
     Kind("AdminNetworkPolicy", "adminnetworkpolicies", ("policy.networking.k8s.io/v1alpha1",)),
     Kind("BaselineAdminNetworkPolicy", "baselineadminnetworkpolicies", ("policy.networking.k8s.io/v1alpha1",)),
+)
+CALICO_POLICIES = (
     Kind("GlobalNetworkPolicy", "globalnetworkpolicies", _CALICO),
     Kind("NetworkPolicy", "networkpolicies", _CALICO),
     Kind("StagedGlobalNetworkPolicy", "stagedglobalnetworkpolicies", _CALICO, layers=(Layer.HYGIENE,)),
@@ -92,33 +94,26 @@ POLICIES = (
     Kind("GlobalNetworkSet", "globalnetworksets", _CALICO),
     Kind("NetworkSet", "networksets", _CALICO),
     Kind("HostEndpoint", "hostendpoints", _CALICO, layers=(Layer.UNDERLAY, Layer.SESSION, Layer.POLICY)),
+)
+CILIUM_POLICIES = (
     Kind("CiliumNetworkPolicy", "ciliumnetworkpolicies", _CILIUM),
     Kind("CiliumClusterwideNetworkPolicy", "ciliumclusterwidenetworkpolicies", _CILIUM),
     Kind("CiliumCIDRGroup", "ciliumcidrgroups", _CILIUM),
+)
+OTHER_POLICIES = (
     Kind("ClusterNetworkPolicy", "clusternetworkpolicies", ("crd.antrea.io/v1beta1",)),
     Kind("NetworkPolicy", "networkpolicies", ("crd.antrea.io/v1beta1",)),
     Kind("FQDNNetworkPolicy", "fqdnnetworkpolicies", ("networking.gke.io/v1alpha1",)),
     Kind("ApplicationNetworkPolicy", "applicationnetworkpolicies", ("networking.k8s.aws/v1alpha1",)),
     Kind("ClusterNetworkPolicy", "clusternetworkpolicies", ("networking.k8s.aws/v1alpha1",)),
 )
+"""The policies of other engines. They can allow traffic, and are not evaluated."""
+
+POLICIES = (*BUILT_IN_POLICIES, *CALICO_POLICIES, *CILIUM_POLICIES, *OTHER_POLICIES)
 WORKLOADS = (DAEMON_SET, DEPLOYMENT, STATEFUL_SET)
-KINDS = {
-    (kind.group, kind.name): kind
-    for kind in (
-        *(
-            SERVICE,
-            CONFIG_MAP,
-            NODE,
-            NAMESPACE,
-            DISRUPTION_BUDGET,
-            INSTALLATION,
-            CLUSTER_INFORMATION,
-            FELIX,
-            NODE_CONFIG,
-        ),
-        *(*WORKLOADS, *CALICO_ROUTING, *POLICIES),
-    )
-}
+_OF_KUBERNETES = (SERVICE, CONFIG_MAP, NODE, NAMESPACE, DISRUPTION_BUDGET, *WORKLOADS)
+_OF_CNIS = (INSTALLATION, CLUSTER_INFORMATION, FELIX, NODE_CONFIG, *CALICO_ROUTING)
+KINDS = {(kind.group, kind.name): kind for kind in (*_OF_KUBERNETES, *_OF_CNIS, *POLICIES)}
 
 _LAYERS = {
     Purpose.CNI: (Layer.ADDRESSING, *_SESSIONS, *_DATA_PLANE, Layer.POLICY),

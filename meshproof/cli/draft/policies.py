@@ -6,17 +6,17 @@ from http import HTTPStatus
 from ipaddress import IPv4Address
 from itertools import product
 
+from meshproof.analysis.drift.kinds import BUILT_IN_POLICIES
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Engine, EngineOptions, PolicySnapshot
 from meshproof.analysis.policy.read import CILIUM_GROUP, KUBERNETES_GROUP, ApiObject, snapshot_from
 from meshproof.analysis.policy.selection import selected_directions
 from meshproof.cli.draft.survey import Survey, labels_of
 from meshproof.kube.cluster import KubeObject
 from meshproof.kube.errors import suppress_status
-from meshproof.probes.observers.policy.kinds import BUILT_IN_KINDS
 from meshproof.probes.runtime.cni_api import SERVED_GROUP, STORED_GROUP, served_groups, with_stored_metadata
 
 _KINDS = (
-    *BUILT_IN_KINDS,
+    *((kind.versions[0], kind.resource, kind.name) for kind in BUILT_IN_POLICIES),
     (f"{STORED_GROUP}/v1", "globalnetworkpolicies", "GlobalNetworkPolicy"),
     (f"{STORED_GROUP}/v1", "networkpolicies", "NetworkPolicy"),
     (f"{SERVED_GROUP}/v3", "globalnetworkpolicies", "GlobalNetworkPolicy"),

@@ -1,4 +1,4 @@
-"""The resources of every policy engine, the permissions for them, and their server-side dry run.
+"""The permissions for the resources of every policy engine, and their server-side dry run.
 
 Each policy is submitted again to detect rejected or pruned fields. The last-applied configuration is used if present,
 since the stored object no longer has the pruned fields.
@@ -11,6 +11,7 @@ from http import HTTPStatus
 from itertools import product
 from typing import Any, assert_never
 
+from meshproof.analysis.drift.kinds import BUILT_IN_POLICIES, CALICO_POLICIES, CILIUM_POLICIES, OTHER_POLICIES
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError
 from meshproof.model.cni import Cni
@@ -21,37 +22,14 @@ from meshproof.probes.runtime.permissions import (
     CALICO_GROUPS,
     CILIUM_CONFIG,
     CILIUM_GROUP,
-    OTHER_POLICIES,
     RbacRule,
     RbacScope,
 )
 
-BUILT_IN_KINDS = (
-    ("networking.k8s.io/v1", "networkpolicies", "NetworkPolicy"),
-    ("policy.networking.k8s.io/v1alpha2", "clusternetworkpolicies", "ClusterNetworkPolicy"),
-    ("policy.networking.k8s.io/v1alpha1", "adminnetworkpolicies", "AdminNetworkPolicy"),
-    ("policy.networking.k8s.io/v1alpha1", "baselineadminnetworkpolicies", "BaselineAdminNetworkPolicy"),
-)
-CALICO_KINDS = {
-    "globalnetworkpolicies": "GlobalNetworkPolicy",
-    "networkpolicies": "NetworkPolicy",
-    "stagedglobalnetworkpolicies": "StagedGlobalNetworkPolicy",
-    "stagednetworkpolicies": "StagedNetworkPolicy",
-    "tiers": "Tier",
-    "globalnetworksets": "GlobalNetworkSet",
-    "networksets": "NetworkSet",
-    "hostendpoints": "HostEndpoint",
-}
-CILIUM_KINDS = {
-    "ciliumnetworkpolicies": "CiliumNetworkPolicy",
-    "ciliumclusterwidenetworkpolicies": "CiliumClusterwideNetworkPolicy",
-    "ciliumcidrgroups": "CiliumCIDRGroup",
-}
-
 RESUBMITTED = {
-    kind: plural
-    for plural, kind in (*(kind[1:] for kind in BUILT_IN_KINDS), *CALICO_KINDS.items(), *CILIUM_KINDS.items())
-    if plural.endswith("policies") or plural == "globalnetworksets"
+    kind.name: kind.resource
+    for kind in (*BUILT_IN_POLICIES, *CALICO_POLICIES, *CILIUM_POLICIES)
+    if kind.name.endswith(("Policy", "GlobalNetworkSet"))
 }
 """Resource names by kind, for the dry run. Staged policies are included because they will be enforced later."""
 
@@ -77,9 +55,10 @@ def policy_rules(scope: RbacScope) -> Iterator[RbacRule]:
 def _all_rules(scope: RbacScope) -> Iterator[RbacRule]:
     purpose = "to read network policy, and the objects that it selects"
     built_in, others = (
-        [(kind[0].partition("/")[0], kind[1]) for kind in kinds] for kinds in (BUILT_IN_KINDS, OTHER_POLICIES)
+        [(kind.group, kind.resource) for kind in kinds] for kinds in (BUILT_IN_POLICIES, OTHER_POLICIES)
     )
-    of_cnis = [*product(CALICO_GROUPS, CALICO_KINDS), *product([CILIUM_GROUP], CILIUM_KINDS)]
+    by_group = (*product(CALICO_GROUPS, CALICO_POLICIES), *product([CILIUM_GROUP], CILIUM_POLICIES))
+    of_cnis = [(group, kind.resource) for group, kind in by_group]
     resources = [*built_in, *of_cnis, *others, ("", "namespaces"), ("", "serviceaccounts")]
     yield from _with_tiers("list", resources, purpose)
     yield RbacRule("get", CALICO_GROUPS[1], "tiers", None, purpose)
@@ -116,7 +95,7 @@ def dry_run_policies(clusters: Clusters, objects: Iterable[PolicyObject]) -> Pol
 
     An error other than a validation failure becomes a gap.
     """
-    unmodelled = {version for version, *_ in OTHER_POLICIES}
+    unmodelled = {version for kind in OTHER_POLICIES for version in kind.versions}
     submitted = [policy for policy in objects if policy.kind in RESUBMITTED and policy.api_version not in unmodelled]
     results = clusters.each(submitted, lambda policy: policy.region, _dry_run)
     gaps = {}

@@ -5,11 +5,12 @@ not a gap.
 """
 
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from http import HTTPStatus
 from typing import Any
 
+from meshproof.analysis.drift.kinds import BUILT_IN_POLICIES, CALICO_POLICIES, CILIUM_POLICIES, OTHER_POLICIES, Kind
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.cluster_dns import KUBE_PROXY_REPLACEMENT
 from meshproof.analysis.policy.conformance.observed import database_pods
@@ -39,9 +40,6 @@ from meshproof.probes.observers.dns.discovery import cache_addresses, own_namese
 from meshproof.probes.observers.inventory import TERMINAL_PHASES
 from meshproof.probes.observers.observer import Phase, merge_facts, merge_parts, observer
 from meshproof.probes.observers.policy.kinds import (
-    BUILT_IN_KINDS,
-    CALICO_KINDS,
-    CILIUM_KINDS,
     dry_run_policies,
     policy_rules,
 )
@@ -51,7 +49,7 @@ from meshproof.probes.observers.policy.removal import is_temporary
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import VERSIONS, calico_group, calico_objects, container_setting, served_groups
 from meshproof.probes.runtime.deploy import ROLE, ipv4_of, ipv6_of
-from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_CONFIG, CILIUM_GROUP, OTHER_POLICIES
+from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_CONFIG, CILIUM_GROUP
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.probes.runtime.workloads import non_members_with_role
 
@@ -94,30 +92,33 @@ def read_policies(clusters: Clusters, *, sync_status: bool = False) -> Policies:
 
 
 def _read_objects(cluster: Cluster, cni: Cni) -> Iterator[PolicyObject]:
-    def read_built_in(entry: tuple[str, str, str]) -> list[PolicyObject]:
-        version, plural, kind = entry
-        items = _list_if_served(partial(cluster.items, f"/apis/{version}/{plural}"))
-        return [_read_object(cluster.region, item, kind, version) for item in items if not is_temporary(item)]
+    def read_built_in(kind: Kind) -> list[PolicyObject]:
+        version = kind.versions[0]
+        items = _list_if_served(partial(cluster.items, f"/apis/{version}/{kind.resource}"))
+        return [_read_object(cluster.region, item, kind.name, version) for item in items if not is_temporary(item)]
 
     served = served_groups(cluster)
-    others = (kind for kind in OTHER_POLICIES if kind[0].partition("/")[0] in served)
-    for _, objects in map_concurrently(read_built_in, (*BUILT_IN_KINDS, *others), limit=IDLE_CONNECTIONS):
+    others = (kind for kind in OTHER_POLICIES if kind.group in served)
+    for _, objects in map_concurrently(read_built_in, (*BUILT_IN_POLICIES, *others), limit=IDLE_CONNECTIONS):
         yield from objects
     if cni is Cni.CALICO_BGP or served.intersection(CALICO_GROUPS):
         group = calico_group(cluster)
         yield from _read_kinds(
-            cluster, CALICO_KINDS, f"{group}/{VERSIONS[group]}", partial(calico_objects, cluster, group)
+            cluster, CALICO_POLICIES, f"{group}/{VERSIONS[group]}", partial(calico_objects, cluster, group)
         )
     if cni is Cni.CILIUM_CLUSTERMESH or CILIUM_GROUP in served:
-        yield from _read_kinds(cluster, CILIUM_KINDS, f"{CILIUM_GROUP}/v2", partial(cilium_objects, cluster))
+        yield from _read_kinds(cluster, CILIUM_POLICIES, f"{CILIUM_GROUP}/v2", partial(cilium_objects, cluster))
 
 
 def _read_kinds(
-    cluster: Cluster, kinds: Mapping[str, str], version: str, list_kind: Callable[[str], list[KubeObject]]
+    cluster: Cluster, kinds: Iterable[Kind], version: str, list_kind: Callable[[str], list[KubeObject]]
 ) -> Iterator[PolicyObject]:
-    lists = map_concurrently(lambda plural: _list_if_served(partial(list_kind, plural)), kinds, limit=IDLE_CONNECTIONS)
-    for kind, (_, items) in zip(kinds.values(), lists, strict=True):
-        yield from (_read_object(cluster.region, item, kind, str(item.get("apiVersion") or version)) for item in items)
+    def read(kind: Kind) -> list[KubeObject]:
+        return _list_if_served(partial(list_kind, kind.resource))
+
+    for kind, items in map_concurrently(read, kinds, limit=IDLE_CONNECTIONS):
+        for item in items:
+            yield _read_object(cluster.region, item, kind.name, str(item.get("apiVersion") or version))
 
 
 def _list_if_served(read: Callable[[], list[KubeObject]]) -> list[KubeObject]:

@@ -7,6 +7,7 @@ from itertools import product
 
 import pytest
 
+from meshproof.analysis.drift.kinds import OTHER_POLICIES
 from meshproof.kube.errors import ApiError
 from meshproof.kube.rate_limit import TokenBucket
 from meshproof.lab.topology import aws_calico
@@ -14,12 +15,12 @@ from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes import preflight
 from meshproof.probes.preflight import MissingPermissions
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_GROUP, OTHER_POLICIES, DatabaseNames
+from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_GROUP, DatabaseNames
 from tests.lab.polling import eventually
 
 REGION = "us-east-1"
 RBAC = "/apis/rbac.authorization.k8s.io/v1"
-UNSERVED = {CALICO_GROUPS[1], CILIUM_GROUP, *(version.partition("/")[0] for version, *_ in OTHER_POLICIES)}
+UNSERVED = {CALICO_GROUPS[1], CILIUM_GROUP, *(kind.group for kind in OTHER_POLICIES)}
 """The API groups that the lab lacks, and for which a run therefore needs no permission."""
 
 FLEET = Fleet(aws_calico("lab").plan, "lab", (), frozenset(Capability))
