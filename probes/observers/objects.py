@@ -102,7 +102,12 @@ def _read_cluster(
     region, plan, served = cluster.region, fleet.plan, served_groups(cluster) | {""}
     earlier = {stored.key: stored.purpose for stored in followed.get(region, ())}
     scope = {key: purpose for key, purpose in earlier.items() if key.kind != kinds.NODE.name}
-    scope |= _scope_of_pods(cluster, fleet) | _scope_of_policies(region, plan, policies())
+    unread = []
+    try:
+        scope |= _scope_of_pods(cluster, fleet)
+    except ApiError as error:  # the objects of the baseline are still followed
+        unread.append(_unread(ObjectKey(region, "", "new workloads and Services", "", ""), error))
+    scope |= _scope_of_policies(region, plan, policies())
     if plan.cni is Cni.CALICO_BGP:
         for kind in (kinds.INSTALLATION, kinds.CLUSTER_INFORMATION):
             scope[key_of(region, kind, "", SINGLETON)] = Purpose.CNI
@@ -120,8 +125,8 @@ def _read_cluster(
     reading = _joined([part for _, part in map_concurrently(read, sorted(requests), limit=IDLE_CONNECTIONS)])
     is_pod = is_pod_address(policies(), plan)
     objects = tuple(with_pod_addresses(stored, is_pod) for stored in reading.objects)
-    has_gap = any(gap.region == region for gap in policies().gaps_in("objects"))
-    unread = [Unread(ObjectKey(region, "", "new policies", "", ""), FAILED_REQUEST)] * has_gap
+    if any(gap.region == region for gap in policies().gaps_in("objects")):
+        unread.append(Unread(ObjectKey(region, "", "new policies", "", ""), FAILED_REQUEST))
     return _Reading(objects, reading.absent, (*reading.unread, *unread))
 
 

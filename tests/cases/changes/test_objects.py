@@ -80,6 +80,14 @@ def test_a_failed_request_is_not_compared_and_never_deleted(cni, path, status):
     assert (mesh.texts(), bool(mesh.notes())) == ([], True)
 
 
+@pytest.mark.parametrize("path", ["/pods", "/poddisruptionbudgets"])
+def test_a_failed_list_hides_no_edit_of_another_kind(mesh, path):
+    mesh.passes().patch(DNS, PORT_60)
+    mesh.api.failures[path] = 503
+    (text,) = mesh.texts()
+    assert text.startswith(DNS)
+
+
 @pytest.mark.parametrize(
     ("title", "patch", "field"),
     [
