@@ -1,4 +1,4 @@
-"""Store the configuration of a live run while its probe pods start, and say what has changed since the baseline."""
+"""Read the configuration of a live run while its probe pods start, and say what has changed since the baseline."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -7,7 +7,7 @@ from meshproof.analysis.drift.derived import ENVIRONMENT_FILE, PROGRAM
 from meshproof.analysis.drift.objects import compare_objects
 from meshproof.kube.stored import masked
 from meshproof.model.facts import Policies
-from meshproof.model.facts.objects import OBJECTS, Objects, Purpose, StoredObject
+from meshproof.model.facts.objects import Objects, Purpose, StoredObject
 from meshproof.model.version import VERSION
 from meshproof.probes.observers.objects import read_objects
 from meshproof.probes.observers.policy.kinds import policy_rules
@@ -15,8 +15,6 @@ from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import RbacScope
 from meshproof.provision.environment.model import Environment
-from meshproof.storage.facts import facts_file, write_facts
-from meshproof.storage.run_folder import Run
 
 ANNOUNCED = 3
 """The changes that get a line of progress."""
@@ -28,25 +26,24 @@ def read_permitted_policies(clusters: Clusters) -> Policies:
     return read_policies(clusters) if is_permitted else Policies((), ())
 
 
-def store_configuration(
-    run: Run,
+def read_configuration(
     clusters: Clusters,
     environment: Environment,
     policies: Callable[[], Policies],
     baseline: Objects | None,
     say: Callable[[str], None],
-) -> None:
-    """Write the objects of the clusters and meshproof's own to the run folder. `policies` waits for those in scope."""
+) -> Objects:
+    """Return the objects of the clusters and meshproof's own. `policies` waits for those in scope."""
     found = read_objects(clusters, policies, baseline.objects if baseline else ())
     own = _own_objects(environment)
     objects = replace(found, objects=(*found.objects, *own), kinds=(*found.kinds, *(item.key.kind for item in own)))
-    write_facts(facts_file(run.facts, OBJECTS), objects)
     changes = compare_objects(baseline, objects) if baseline else []
     changes.sort(key=lambda change: bool(change.stored.controller))
     for change in changes[:ANNOUNCED]:
         say(f"changed since the last pass: {change.edit}")
     if changes[ANNOUNCED:]:
         say(f"changed since the last pass: {len(changes) - ANNOUNCED} more, which the report will list")
+    return objects
 
 
 def _own_objects(environment: Environment) -> tuple[StoredObject, ...]:

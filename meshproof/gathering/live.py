@@ -11,10 +11,11 @@ from datetime import UTC, datetime, timedelta
 from functools import cached_property, partial
 from itertools import count
 from pathlib import Path
+from typing import NamedTuple
 
 from meshproof.analysis.reachability.partition import NodePaths, find_dead_paths
 from meshproof.gathering import database_readiness
-from meshproof.gathering.configuration import read_permitted_policies, store_configuration
+from meshproof.gathering.configuration import read_configuration, read_permitted_policies
 from meshproof.gathering.firewall import resolve_probe_traffic
 from meshproof.gathering.leftovers import DROP_ATTEMPTS, drop_leftover_databases, leftover_databases, leftover_objects
 from meshproof.gathering.monitor import ChangeMonitor
@@ -33,7 +34,7 @@ from meshproof.model.changes import Dependency
 from meshproof.model.database_condition import DatabaseCondition
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import CloudNetworks, PodSample, Policies, ReachabilityMatrix
-from meshproof.model.facts.objects import Objects
+from meshproof.model.facts.objects import OBJECTS, Objects
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.network_use import NetworkUse
@@ -62,7 +63,7 @@ from meshproof.provision.progress import Progress
 from meshproof.provision.provider import Provider, allow_disruption, provider_for
 from meshproof.provision.providers.attach import AttachProvider, planned_fleet
 from meshproof.storage.changes import ChangeLog
-from meshproof.storage.facts import facts_file, lock_path, read_facts
+from meshproof.storage.facts import facts_file, lock_path, read_facts, write_facts
 from meshproof.storage.files import write_json, write_text
 from meshproof.storage.locks import hold_pod_ip_lock, lock_file
 from meshproof.storage.run_folder import ENVIRONMENT, Run
@@ -74,6 +75,15 @@ from meshproof.storage.unreachable import add_unreachable, read_unreachable
 READY_TIMEOUT = timedelta(seconds=90)
 
 NODE_POLL_INTERVAL = timedelta(milliseconds=100)
+
+
+class _Connection(NamedTuple):
+    """An environment that is up, and the work that has begun for it."""
+
+    fleet: Fleet
+    ready: Future[None]
+    policies: Future[Policies]
+    objects: Future[Objects | None]
 
 
 class LiveSource:
@@ -113,6 +123,8 @@ class LiveSource:
         self._undo: list[Callable[[], object]] = []
         self._journals: list[Journal] = []
         self._leftovers: list[str] = []
+        self._setup = ThreadPoolExecutor(thread_name_prefix="setup")
+        self._connection: _Connection | Exception | None = None
         self._up: Fleet | None = None
         self._lease = ExitStack()
         self._clusters: Clusters | None = None
@@ -128,40 +140,50 @@ class LiveSource:
         """The provider of the environment."""
         return provider_for(self._config)
 
+    def connect(self, run: Run, progress: Progress) -> None:
+        """Begin the setup before the checks are selected, as far as it only reads. `open` raises its errors."""
+        if self._config.provider.kind == "attach":
+            try:
+                self._connection = self._connect(run, progress, frozenset())
+            except (ProvisionError, OSError) as error:
+                self._connection = error
+
+    def _connect(self, run: Run, progress: Progress, needs: frozenset[Capability]) -> _Connection:
+        config, folder, executor = self._config, run.folder / ENVIRONMENT, self._setup
+        folder.mkdir(mode=0o700, exist_ok=True)
+        if self._keep:
+            config = self.provider.persist(config, progress=progress, needs=needs)
+        self._journals = list(journals_of(config.name))  # an outage in one of them may be why `up` fails
+        provider = self._provider_of_reachable(run)
+        fleet = provider.up(config, folder=folder, progress=progress, needs=needs)
+        self._up = fleet
+        self._undo.append(lambda: self._down(fleet))
+        self._journals = [journal_of(fleet)]
+        journal_of(fleet).read_inactive()  # another process's outage would fail every check
+        if self._disruption is not None:
+            fleet = self._restrict(allow_disruption(fleet, self._disruption))
+        fleet = replace(fleet, plan=replace(fleet.plan, soak=self._config.soak))
+        ready = executor.submit(self.provider.wait_ready, fleet, READY_TIMEOUT)
+        policies = executor.submit(read_permitted_policies, self.clusters(run, fleet))
+        objects = executor.submit(self._read_configuration, run, fleet, policies, ready)
+        return _Connection(fleet, ready, policies, objects)
+
     def open(self, run: Run, progress: Progress) -> Fleet:
         """Set up the environment, and deploy the probe pods while waiting for it to become ready."""
-        folder = run.folder / ENVIRONMENT
-        folder.mkdir(mode=0o700, exist_ok=True)
-        executor = ThreadPoolExecutor(thread_name_prefix="setup")
+        executor = self._setup
         try:
-            config = self._config
-            needs = frozenset[Capability]().union(*(check.needs for check in read_selection(run)))
-            if Capability.DATABASE_WORKLOAD in needs:  # a provider that deploys the database also provides the login
-                needs |= {Capability.DATABASE}
-            if self._keep:
-                config = self.provider.persist(config, progress=progress, needs=needs)
-            self._journals = list(journals_of(config.name))  # an outage in one of them may be why `up` fails
-            provider = self._provider_of_reachable(run)
-            fleet = provider.up(config, folder=folder, progress=progress, needs=needs)
-            self._up = fleet
-            self._undo.append(lambda: self._down(fleet))
-            self._journals = [journal_of(fleet)]
-            journal_of(fleet).read_inactive()  # another process's outage would fail every check
-            if self._disruption is not None:
-                fleet = self._restrict(allow_disruption(fleet, self._disruption))
-            fleet = replace(fleet, plan=replace(fleet.plan, soak=self._config.soak))
-            ready = executor.submit(self.provider.wait_ready, fleet, READY_TIMEOUT)
+            if isinstance(self._connection, Exception):
+                raise self._connection
+            fleet, ready, policies, objects = self._connection or self._connect(run, progress, _needs_of(run))
             self._monitor = monitor = ChangeMonitor(self.clusters(run, fleet), ChangeLog(run))
             ready.add_done_callback(lambda _: monitor.start())  # the start of an environment is no change
             ready.add_done_callback(lambda _: self._watch_clusters(run, fleet))
             identities = executor.submit(preflight.identify_clusters, self.clusters(run, fleet))
-            policies = executor.submit(read_permitted_policies, self.clusters(run, fleet))
-            stored = executor.submit(self._store_configuration, run, fleet, policies, ready)
             try:
                 self._deploy_probes(run, fleet, progress, executor, ready, policies)
             except ProvisionError:  # an edit may be why, so the report needs the changes
                 if fleet.provider == "attach":
-                    stored.result()
+                    _store_objects(run, objects.result())
                     self.attached = replace(fleet, identities=identities.result())
                 raise
             self._undo.append(partial(self._drop_databases, run, fleet))
@@ -172,18 +194,21 @@ class LiveSource:
             if misses_workloads(clusters, self.probe_set(run)):
                 self._replace_probes(run, fleet, redeploy=True)
             self._open_idle_connections(run, fleet, self.probe_set(run))
-            stored.result()
+            _store_objects(run, objects.result())
             self.attached = replace(fleet, identities=identities.result())
             return self.attached
         finally:
             executor.shutdown(wait=False, cancel_futures=True)  # do not block Ctrl-C on readiness
 
-    def _store_configuration(self, run: Run, fleet: Fleet, policies: Future[Policies], ready: Future[None]) -> None:
+    def _read_configuration(
+        self, run: Run, fleet: Fleet, policies: Future[Policies], ready: Future[None]
+    ) -> Objects | None:
         if fleet.provider != "attach" and ready.exception():  # any other provider may still be creating the objects
-            return
-        with contain_errors("storing the configuration"):
+            return None
+        with contain_errors("reading the configuration"):
             clusters = self.clusters(run, fleet)
-            store_configuration(run, clusters, self._config, policies.result, self.baseline, self.announce)
+            return read_configuration(clusters, self._config, policies.result, self.baseline, self.announce)
+        return None
 
     def _provider_of_reachable(self, run: Run) -> Provider | AttachProvider:
         """Return the environment's provider. For attached clusters, give up on the unreachable ones and exclude them.
@@ -511,6 +536,17 @@ class LiveSource:
         self._announced += new
         for alike in grouped(((node.region, node.problem.state), node) for node in new).values():
             self.announce(format_list(alike, limit=1))
+
+
+def _needs_of(run: Run) -> frozenset[Capability]:
+    """Return what the selected checks need. A provider that deploys the database also provides the login."""
+    needs = frozenset[Capability]().union(*(check.needs for check in read_selection(run)))
+    return needs | {Capability.DATABASE} if Capability.DATABASE_WORKLOAD in needs else needs
+
+
+def _store_objects(run: Run, objects: Objects | None) -> None:
+    if objects:
+        write_facts(facts_file(run.facts, OBJECTS), objects)
 
 
 def _is_deleted(fleet: Fleet) -> bool:

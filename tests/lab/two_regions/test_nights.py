@@ -14,8 +14,8 @@ POOL = "/apis/crd.projectcalico.org/v1/ippools/default-ipv4-ippool"
 def test_an_edit_is_named_until_it_is_undone(install, meshproof, admin, tmp_path, request):
     file, region = install("read-only", scope={"exclude": ["database.access"]}), admin.plan.regions[0].name
 
-    def night(code):
-        run = meshproof("run", file, "--reports", tmp_path)
+    def night(code, *options):
+        run = meshproof("run", file, "--reports", tmp_path, *options)
         assert run.returncode == code, run.stdout + run.stderr
         return " ".join(run.stdout.split()), json.loads((tmp_path / "latest/compliance.json").read_text())
 
@@ -23,7 +23,7 @@ def test_an_edit_is_named_until_it_is_undone(install, meshproof, admin, tmp_path
     step = Patch(region, POOL, {"spec": {"ipipMode": "Never", "blockSize": 25}})
     saved = step.apply(admin)
     request.addfinalizer(lambda: step.heal(admin, saved))
-    (screen, first), (_, second) = night(1), night(1)
+    (screen, first), (_, second) = night(1, "-n", "2"), night(1)
 
     assert f"changed since the last pass: {region}: IPPool default-ipv4-ippool, spec.blockSize: 26 -> 25" in screen
     assert [report["drift"]["baseline"] for report in (first, second)] == [passed["run"]["id"]] * 2

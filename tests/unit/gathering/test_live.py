@@ -3,6 +3,7 @@
 import json
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from fnmatch import fnmatch
 from unittest.mock import Mock
@@ -73,6 +74,7 @@ class FakeProvider:
 @pytest.fixture
 def run(tmp_path, monkeypatch) -> Run:
     monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path / "home"))
+    (tmp_path / "facts").mkdir()
     return Run("run-1", tmp_path, datetime.now(UTC))
 
 
@@ -112,6 +114,34 @@ def test_setup_and_teardown_order(run, calls):
     assert (calls[5:], list(live.left_behind())) == (["remove", "down"], [])
     live.close(run)
     assert calls[5:] == ["remove", "down"]
+
+
+def attached(calls, monkeypatch) -> LiveSource:
+    environment = resolve_environment("lab")
+    live = LiveSource(replace(environment, provider=replace(environment.provider, kind="attach")))
+    live.provider = FakeProvider(calls)
+    monkeypatch.setattr(live, "_provider_of_reachable", lambda _: live.provider)
+    return live
+
+
+def test_only_attached_clusters_are_read_before_the_selection(run, calls, monkeypatch):
+    source(calls).connect(run, NoProgress())
+    assert calls == []
+    live = attached(calls, monkeypatch)
+    live.connect(run, NoProgress())
+    assert calls == ["up"]
+    live.open(run, NoProgress())
+    live.close(run)
+    assert calls == ["up", "preflight", "sweep", "place", "listening", "remove", "down"]
+
+
+def test_an_early_error_is_that_of_the_setup(run, calls, monkeypatch):
+    live = attached(calls, monkeypatch)
+    live.provider.up = Mock(side_effect=ProvisionError("no such context"))
+    live.connect(run, NoProgress())
+    with pytest.raises(ProvisionError, match="no such context"):
+        live.open(run, NoProgress())
+    assert live.provider.up.call_count == 1
 
 
 def test_probe_pods_follow_the_workloads_that_started_with_the_environment(run, calls, monkeypatch):
