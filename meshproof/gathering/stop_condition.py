@@ -17,6 +17,7 @@ from meshproof.analysis.service.health import BROKEN_LINKS, UNDER_REPLICATED, Sy
 from meshproof.analysis.service.indicator import Window
 from meshproof.analysis.service.measure import Samples, measure_service
 from meshproof.analysis.survival.availability import is_error
+from meshproof.gathering.scheduler import reserve_network
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors, log
 from meshproof.model.availability import State
@@ -24,6 +25,7 @@ from meshproof.model.facts import PodSample, PodState, RangeSample
 from meshproof.model.facts.operation import CANARY, Operation, OperationResult, OperationType
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import grouped
+from meshproof.model.network_use import NetworkUse
 from meshproof.model.plan import Canary, Plan
 from meshproof.probes.database.factory import open_database
 from meshproof.probes.database.interface import (
@@ -45,6 +47,9 @@ from meshproof.storage.unreachable import read_unreachable
 
 POLL_INTERVAL = timedelta(seconds=10)
 """The time between two polls of the database. CockroachDB refreshes its metrics no faster."""
+
+FIRST_POLL_TIME = timedelta(seconds=2)
+"""What the first poll of a healthy database may take, with its logins."""
 
 MIN_DURATION = timedelta(seconds=30)
 """A symptom must last this long even if the RTO is shorter, so that several polls confirm it."""
@@ -310,16 +315,23 @@ class DatabaseWatch:
     def start(self, fleet: Fleet, probe_set: Callable[[], ProbeSet], first_pods: Sequence[PodSample]) -> None:
         """Start polling the database, unless there is none or the run only reads. `probe_set` returns the probe pods.
 
-        Waits for the first poll, so that the effects of the run's probes are not taken for the baseline. The wait ends
-        after `POLL_INTERVAL`, because a slower poll means that the database or network was slow already. It ends at
-        once if a database member is on a node that is down, because that slows the poll too.
+        The effects of the run's probes must not be taken for the baseline. So this waits for the first poll, for up to
+        `FIRST_POLL_TIME`, and bulk traffic waits for up to `POLL_INTERVAL`. A slower poll means that the database or
+        network was slow already. Nothing waits if a database member is on a node that is down, which slows it too.
         """
         self._first_pods = first_pods
         if {Capability.DATABASE_WORKLOAD, Capability.PROBE_PODS} <= fleet.effective_capabilities:
             threading.Thread(
                 target=self._watch_or_refuse, args=(fleet, probe_set), name="stop-condition", daemon=True
             ).start()
-            self._has_baseline.wait(POLL_INTERVAL.total_seconds())
+            if not self._has_baseline.wait(FIRST_POLL_TIME.total_seconds()):
+                quiet = ExitStack()
+                quiet.enter_context(reserve_network(self._run, NetworkUse.QUIET))
+                threading.Thread(target=self._await_baseline, args=(quiet,), name="baseline", daemon=True).start()
+
+    def _await_baseline(self, reservation: ExitStack) -> None:
+        with reservation:
+            self._has_baseline.wait((POLL_INTERVAL - FIRST_POLL_TIME).total_seconds())
 
     def stop(self) -> None:
         """Stop polling the database, without waiting for a poll that is in progress."""

@@ -9,9 +9,9 @@ from ipaddress import IPv4Address
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.changes import Dependency
+from meshproof.model.database_condition import DatabaseCondition
 from meshproof.model.facts import BulkTransfer, Gap, Mtu, OversizeFailure, PathMtu
 from meshproof.model.formatting import grouped
-from meshproof.model.network_use import NetworkUse
 from meshproof.model.plan import Plan
 from meshproof.model.sampling import (
     NodeSample,
@@ -65,7 +65,7 @@ class TransferSpec:
 
 
 # It lets `loss` go first, for which the port scans wait.
-@observer("mtu", after=["loss"], network=NetworkUse.BULK, cross_region=True, depends_on=Dependency.DATABASE)
+@observer("mtu", after=["loss"], cross_region=True, depends_on=Dependency.DATABASE)
 def observe_mtu(clusters: Clusters, probe_set: ProbeSet) -> Mtu:
     """Run the PMTU searches, and one bulk transfer per ordered pair of regions."""
     groups = (first_on_each_node(probe_set), list(probe_set.on_hosts()))
@@ -83,17 +83,20 @@ def observe_mtu(clusters: Clusters, probe_set: ProbeSet) -> Mtu:
     ends = list({pod.region: pod for pod in first_on_each_node(probe_set)}.values())
     # A transfer can teach its nodes a lower PMTU, which their searches must not find in place of the route's MTU.
     nodes = {pod.node_key for pod in ends}
-    paths = _search_paths(clusters, [pair for pair in pairs if pair[0].node_key in nodes], gaps)
-    with ThreadPoolExecutor(max_workers=1, thread_name_prefix="mtu") as pool:
+    with clusters.bulk_traffic():
+        paths = _search_paths(clusters, [pair for pair in pairs if pair[0].node_key in nodes], gaps)
+    condition = clusters.database_condition()  # if this has to wait, the network is free for measurements
+    with clusters.bulk_traffic(), ThreadPoolExecutor(max_workers=1, thread_name_prefix="mtu") as pool:
         others = pool.submit(_search_paths, clusters, [pair for pair in pairs if pair[0].node_key not in nodes], gaps)
-        transfers, withheld = _transfer_between(clusters, ends)
+        transfers, withheld = _transfer_between(clusters, ends, condition)
         paths += others.result()
-    database_pods, unmeasured = observe_database_pods(clusters, probe_set)
+        database_pods, unmeasured = observe_database_pods(clusters, probe_set)
     return Mtu(tuple(paths), tuple(transfers), (*gaps, *withheld, *unmeasured), database_pods)
 
 
-def _transfer_between(clusters: Clusters, pods: Sequence[ProbePod]) -> tuple[list[BulkTransfer], list[Gap]]:
-    condition = clusters.database_condition()
+def _transfer_between(
+    clusters: Clusters, pods: Sequence[ProbePod], condition: DatabaseCondition
+) -> tuple[list[BulkTransfer], list[Gap]]:
     withheld = [condition.withheld("bulk transfers", "transfers")] if condition.degraded else []
     specs = [TransferSpec(a, b, is_short=condition.degraded) for a in pods for b in pods if a.region != b.region]
     return [] if condition.explained else _run_transfers(clusters, specs), withheld

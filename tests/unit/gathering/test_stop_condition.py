@@ -12,11 +12,13 @@ import pytest
 from meshproof.analysis.service.measure import Samples
 from meshproof.fixtures import environment
 from meshproof.gathering import stop_condition
+from meshproof.gathering.scheduler import reserve_network
 from meshproof.gathering.stop_condition import DatabaseWatch, Poll, ServiceSampler, wait_for_degradation
 from meshproof.kube.errors import ProbeError
 from meshproof.model.availability import Problem, State
 from meshproof.model.facts import PodSample, PodState
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet, OutageMode
+from meshproof.model.network_use import NetworkUse
 from meshproof.model.plan import Canary
 from meshproof.probes.database.interface import SessionError
 from meshproof.probes.runtime.probe_pods import ProbeSet, UnprobedNode
@@ -228,6 +230,20 @@ def test_no_fault_is_injected_once_the_watch_has_failed(run, monkeypatch, disrup
         if thread.name == "stop-condition":
             thread.join()
     assert ("could no longer be polled" in stop_reason(run)) == disruptive
+
+
+def test_only_bulk_traffic_waits_for_a_slow_first_poll(run, monkeypatch):
+    monkeypatch.setattr(stop_condition, "FIRST_POLL_TIME", timedelta(0))
+    monkeypatch.setattr(stop_condition, "POLL_INTERVAL", timedelta(hours=1))
+    answered, events = threading.Event(), []
+    monkeypatch.setattr(DatabaseWatch, "_watch", lambda *_: (answered.wait(), events.append("baseline")))
+    DatabaseWatch(run).start(Fleet(PLAN, "model", (), frozenset(Capability)), Mock(), ())
+    with reserve_network(run, NetworkUse.QUIET):
+        events.append("measurement")
+    answered.set()
+    with reserve_network(run, NetworkUse.BULK):
+        events.append("transfer")
+    assert events == ["measurement", "baseline", "transfer"]
 
 
 def test_trip_interrupts_the_run_and_forbids_faults(run, monkeypatch):
