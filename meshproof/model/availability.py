@@ -58,6 +58,12 @@ class State(str, Enum):
         return waits_for_kubelet or self in (State.UNSCHEDULABLE, State.REJECTED)
 
     @property
+    def is_stuck(self) -> bool:
+        """Whether a pod in this state keeps failing to run its containers."""
+        cannot_start = self in (State.IMAGE_NOT_PULLED, State.VOLUME_MISSING, State.CANNOT_START)
+        return cannot_start or self in (State.CRASHING, State.OUT_OF_MEMORY)
+
+    @property
     def is_transitional(self) -> bool:
         """Whether a pod passes through this state in a normal restart."""
         return self in (State.STARTING, State.INITIALIZING, State.NOT_READY, State.TERMINATING)

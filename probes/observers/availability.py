@@ -1,11 +1,11 @@
 """Ask every cluster which pods and workloads are down. Each fact family has those of its own subject."""
 
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 
 from meshproof.kube.availability import PROXY, Part, find_down
 from meshproof.model.availability import Down, State
-from meshproof.model.formatting import format_list, grouped
+from meshproof.model.formatting import NodeKey, format_list, grouped
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import RbacRule, events_rule
 
@@ -23,6 +23,14 @@ def observe_down(clusters: Clusters, part: Part) -> tuple[Down, ...]:
         for found in by_region.values()
         for down in found
     )
+
+
+def nodes_without_agent(clusters: Clusters, budget: timedelta) -> set[NodeKey]:
+    """Return the nodes whose CNI agent has been stuck for all of `budget`. Nothing converges there by waiting."""
+    cni, earliest = clusters.fleet.plan.cni, datetime.now(UTC) - budget
+    agents = (down for down in observe_down(clusters, Part.CNI) if cni.has_mesh and down.workload == cni.traits.agent)
+    stuck = (down for down in agents if down.problem.state.is_stuck and down.problem.since)
+    return {(down.region, down.node) for down in stuck if not _began_after(down, earliest)}
 
 
 def _began_after(down: Down, time: datetime) -> bool:

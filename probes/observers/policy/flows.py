@@ -9,6 +9,7 @@ import secrets
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from functools import cache, partial
 
 from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow, resolve_trials
 from meshproof.kube.cluster import Cluster
@@ -16,6 +17,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FlowTrial, Gap, IcmpMessage, Participant, PeerKind, ProbeMode, ProbeOutcome
 from meshproof.polling import poll
 from meshproof.probes.messages import BatchSpec, Response, Target
+from meshproof.probes.observers.availability import nodes_without_agent
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import AgentRun, column, run_agent, run_without_control
 from meshproof.probes.runtime.clusters import Clusters
@@ -189,14 +191,22 @@ def await_flows(
 ) -> None:
     """Poll until the flows pass or `within` elapses.
 
-    Flows to pods that are down, or between nodes known not to reach each other, are ignored. A timeout is not an
-    error: later probes record the state.
+    Flows to pods that are down, between nodes known not to reach each other, or at a node without a CNI agent are
+    ignored. A timeout is not an error: later probes record the state.
     """
     to_running = (flow for flow in flows if not endpoints[flow.target].is_down)
     awaited = [flow for flow in to_running if not is_on_dead_path(clusters, endpoints, flow)]
+    stuck = cache(partial(nodes_without_agent, clusters, within))
+
+    def is_settled(trial: FlowTrial) -> bool:
+        ends = (endpoints[index].participant for index in (trial.source, trial.target))
+        return trial.outcome in (*PASSED, ProbeOutcome.INCONCLUSIVE) or any(
+            (end.region, end.node) in stuck() for end in ends
+        )
+
     poll(
         lambda: quick_probe(clusters, endpoints, awaited, timeout=TIMEOUT_S).trials,
-        until=lambda trials: all(trial.outcome in (*PASSED, ProbeOutcome.INCONCLUSIVE) for trial in trials),
+        until=lambda trials: all(map(is_settled, trials)),
         within=within,
     )
 

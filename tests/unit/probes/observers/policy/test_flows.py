@@ -1,14 +1,17 @@
 """Tests for the retry rules of flow probes."""
 
 from dataclasses import replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Address
 from unittest.mock import Mock
 
 import pytest
 
+from meshproof.model.availability import Down, Problem, State
 from meshproof.model.changes import Dependency
+from meshproof.model.cni import Cni
 from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, ProbeMode, ProbeOutcome
+from meshproof.probes.observers import availability
 from meshproof.probes.observers.policy import enforcement, flows
 from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, await_flows, probe_flows
 from meshproof.probes.runtime.measurements import MeasurementCache
@@ -125,6 +128,27 @@ def test_a_flow_on_a_dead_path_is_not_awaited(monkeypatch):
     back = FlowSpec(1, 0, "tcp", 80)
     await_flows(CUT, on_nodes(target_kind=PeerKind.ROLE), [FlowSpec(0, 1, "tcp", 80), back], within=timedelta(hours=1))
     assert try_once.call_args.args[2] == [back]
+
+
+@pytest.mark.parametrize(
+    ("state", "hours", "attempts"), [(State.IMAGE_NOT_PULLED, 2, 1), (State.CRASHING, 0, 2), (State.NOT_READY, 2, 2)]
+)
+def test_a_flow_is_awaited_unless_its_agent_has_been_stuck_for_the_budget(monkeypatch, state, hours, attempts):
+    outcomes = ProbeOutcome.DROPPED, ProbeOutcome.OPEN
+    try_once = Mock(side_effect=[TrialBatch((FlowTrial(0, 1, "TCP", 80, outcome),)) for outcome in outcomes])
+    monkeypatch.setattr(flows, "_try_once", try_once)
+    endpoints = on_nodes()
+    problem, end = (
+        Problem(state, since=(datetime.now(UTC) - timedelta(hours=hours)).isoformat()),
+        endpoints[1].participant,
+    )
+    agent = Down(end.region, "pod", "kube-system", "cilium-x", problem, "cilium", end.node)
+    monkeypatch.setattr(availability, "observe_down", lambda *_: [agent])
+    clusters = Mock(dead_paths=(), **{"fleet.plan.cni": Cni.CILIUM_CLUSTERMESH})
+
+    await_flows(clusters, endpoints, [FlowSpec(0, 1, "tcp", 80)], within=timedelta(hours=1))
+
+    assert try_once.call_count == attempts
 
 
 def test_a_flow_to_a_pod_that_is_down_is_not_awaited(monkeypatch):
