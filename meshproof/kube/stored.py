@@ -60,9 +60,15 @@ def store(item: KubeObject, region: str, kind: Kind, api_version: str, purpose: 
         revision=(revision, metadata[revision]) if revision in metadata else None,
         created=datetime.fromisoformat(created) if created else None,
         managers=tuple(filter(None, (_manager(entry, kind) for entry in metadata.get("managedFields") or ()))),
-        controller=" ".join(controller_of(item)).strip(),
+        controller=_controller(item),
         deployer=deployer_of(item),
     )
+
+
+def _controller(item: KubeObject) -> str:
+    """Return "KIND NAME" of an object's source. Calico's operator marks its IP pools with only a label."""
+    is_of_calico = (item["metadata"].get("labels") or {}).get("app.kubernetes.io/managed-by") == "tigera-operator"
+    return " ".join(controller_of(item)).strip() or ("Installation default" if is_of_calico else "")
 
 
 def masked(content: Mapping[str, Any]) -> dict[str, Any]:

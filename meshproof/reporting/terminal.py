@@ -286,7 +286,10 @@ def _closing_fields(compliance: Compliance) -> Iterator[_Field]:
 
 
 def _edits(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
-    """Yield the fields for the changes of configuration: the likeliest in full, and the next two if there is room."""
+    """Yield the fields for the changes of configuration: the likeliest in full, and the next two in a row each.
+
+    These are left out for lack of room only if they cannot account for a failure.
+    """
     if not compliance.edits:
         yield _Field("Changed", [compliance.edits_summary], None, priority)
         return
@@ -306,9 +309,8 @@ def _edits(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
         yield _Field("  undo", [" ".join(filter(None, undo))], None, priority)
     if others and is_compared:
         hint = f"(and {pluralize(len(others), 'more change')} in the report)"
-        yield _Field(
-            "Also changed", _first((edit.text for edit in others), SHOWN_ITEMS - 1), 1, _Priority.HIGH, hint=hint
-        )
+        priority = _Priority.ALWAYS if others[0].is_suspect else _Priority.HIGH
+        yield _Field("Also changed", _first((edit.text for edit in others), SHOWN_ITEMS - 1), 1, priority, hint=hint)
 
 
 def _errors(compliance: Compliance) -> Iterator[_Field]:

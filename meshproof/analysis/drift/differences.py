@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from difflib import SequenceMatcher
 from itertools import pairwise, takewhile
 from typing import Any
@@ -29,11 +29,13 @@ class Difference:
 
     Attributes:
         path: in the later document. For an entry that a list has lost, it ends with the position to insert it at.
+        variable: the `name` beside a `value`, as of an environment variable; or "".
     """
 
     path: Path
     before: Any
     after: Any
+    variable: str = ""
 
 
 def find_differences(
@@ -51,7 +53,9 @@ def find_differences(
         before = before or (None if after is None else {})
     if isinstance(before, dict) and isinstance(after, dict):
         for key in after | before:
-            yield from find_differences(before.get(key), after.get(key), (*path, key), synced)
+            variable = str(after.get("name", "")) if key == "value" else ""
+            found = find_differences(before.get(key), after.get(key), (*path, key), synced)
+            yield from (replace(entry, variable=variable) for entry in found) if variable else found
     elif isinstance(before, list) and isinstance(after, list):
         ignored = synced if before and after else ((), ())
         old = [entry for entry in before if host_entry(entry) not in ignored[0]]
@@ -107,6 +111,8 @@ def _name(entry: Any) -> str:
 def describe(difference: Difference) -> Iterator[FieldEdit]:
     """Yield a difference as text: one edit or, for a text of several lines, one for each line that differs."""
     path, before, after = format_path(difference.path), difference.before, difference.after
+    if difference.variable:
+        path += f" ({format_value(difference.variable)})"
     if not (isinstance(before, str) and isinstance(after, str)):
         texts = _on_one_line(before), _on_one_line(after)
         if texts[0] == texts[1]:  # such as 53 and "53"

@@ -223,6 +223,17 @@ def test_an_inserted_entry_is_one_field(mesh):
     assert mesh.texts() == [f'{POLICY}, spec.ingress[0]: absent -> {{"action": "Deny"}}']
 
 
+def test_a_variable_is_named(mesh):
+    def with_mtu(value):
+        container = {"name": "calico-node", "env": [{"name": "FELIX_IPINIPMTU", "value": value}]}
+        return "DaemonSet calico-system/calico-node", {"spec": {"template": {"spec": {"containers": [container]}}}}
+
+    mesh.api.patch(*with_mtu("1480"))
+    mesh.passes().patch(*with_mtu("8981"))
+    (text,) = mesh.texts()
+    assert "containers[0].env[0].value (FELIX_IPINIPMTU): 1480 -> 8981" in text
+
+
 def test_a_corefile_is_compared_by_lines(mesh):
     text = SERVER_BLOCK.replace("    errors\n", "").replace("/etc/resolv.conf", "10.9.9.9")
     mesh.passes().patch(COREFILE, {"data": {"Corefile": text}})

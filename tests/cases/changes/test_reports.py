@@ -134,6 +134,18 @@ def test_each_red_night_names_the_likeliest_edit_first(nights):
     assert_all_say(nights.views("fail"), *EDIT, "failing since 6 January at 03:17 UTC, last pass on 5 January")
 
 
+@pytest.mark.parametrize(
+    ("spec", "is_shown"), [({"vxlanEnabled": True}, True), ({"logSeverityScreen": "Debug"}, False)]
+)
+def test_a_second_suspect_is_not_cut_for_room(nights, monkeypatch, spec, is_shown):
+    nights.run("pass")
+    nights.api.patch("FelixConfiguration default", {"spec": spec})
+    nights.api.patch(PEER, AS_NUMBER)
+    compliance = nights.run("fail").compliance
+    monkeypatch.setattr("meshproof.reporting.terminal.SCREEN_ROWS", 0)
+    assert ("FelixConfiguration default" in screen(compliance)) is is_shown
+
+
 def test_a_passing_run_lists_its_changes_once(nights):
     nights.run("pass")
     nights.api.patch(PEER, AS_NUMBER)

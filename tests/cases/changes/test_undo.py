@@ -190,6 +190,13 @@ def test_an_operator_s_object_is_undone_at_its_source(mesh):
     assert (words(undo(mesh)), "Installation default" in undo(mesh).note) == ([], True)
 
 
+def test_a_pool_of_calico_s_operator_is_undone_in_the_installation(mesh):
+    pool = next(name for name in mesh.api.objects if name.startswith("IPPool"))
+    mesh.api.patch(pool, {"metadata": {"labels": {"app.kubernetes.io/managed-by": "tigera-operator"}}})
+    mesh.passes().patch(pool, {"spec": {"nodeSelector": "has(rack)"}}, "operator")
+    assert (words(undo(mesh)), "Installation default" in undo(mesh).note) == ([], True)
+
+
 @pytest.mark.parametrize("policy", ["OrderedReady", "Parallel"])
 def test_a_stateful_set_that_waits_for_its_broken_pod_is_pointed_out(mesh, policy):
     (name,) = (name for name in mesh.api.objects if name.startswith("StatefulSet"))
