@@ -3,7 +3,7 @@
 import json
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import lru_cache
 from ipaddress import IPv4Address
 from typing import Any
@@ -34,6 +34,7 @@ FAILED_REQUEST = "the request failed"
 _MAX_ANNOTATION = 1000
 """The characters above which an annotation is taken for a tool's state, such as a copy of the object."""
 
+_RELAY_TIME = timedelta(seconds=2)
 _DEFAULT_TIER = "default"
 _CERTIFICATE = "-----BEGIN CERTIFICATE-----"
 
@@ -131,6 +132,20 @@ def _manager(entry: KubeObject, kind: Kind) -> Manager | None:
         return None
     time = datetime.fromisoformat(entry["time"]) if entry.get("time") else None
     return Manager(entry.get("manager", ""), time, fields, entry.get("subresource", ""))
+
+
+def with_direct_writers(served: StoredObject, custom_resource: StoredObject) -> StoredObject:
+    """Add the managers that bypass Calico's API server, as calicoctl does. Only the custom resource has them.
+
+    There, the API server itself is the manager of all that it relays.
+    """
+    times = [manager.time for manager in served.managers if manager.time]
+    direct = (
+        manager
+        for manager in custom_resource.managers
+        if manager.time and all(abs(manager.time - time) > _RELAY_TIME for time in times)
+    )
+    return replace(served, managers=(*served.managers, *direct))
 
 
 def stored_policies(policies: Policies, plan: Plan, read_at: datetime) -> Objects:

@@ -5,6 +5,7 @@ that the baseline has stays in scope by its name, so that an edit cannot hide it
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
@@ -24,17 +25,18 @@ from meshproof.kube.database import controller_of, list_stateful_sets, select_da
 from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.kube.labels import OWNED
 from meshproof.kube.references import CONFIG_MAP, pod_references
-from meshproof.kube.stored import FAILED_REQUEST, is_pod_address, key_of, store, with_pod_addresses
+from meshproof.kube.stored import FAILED_REQUEST, is_pod_address, key_of, store, with_direct_writers, with_pod_addresses
 from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.kube.view import PODS, SERVICES
 from meshproof.model.cni import CILIUM, Cni
 from meshproof.model.facts import Policies
+from meshproof.model.facts.inventory import CALICO_API
 from meshproof.model.facts.objects import ObjectKey, Objects, Purpose, StoredObject, Unread
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import CLIENT, DatabasePlan, Plan
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.cni_api import served_groups, with_stored_metadata
+from meshproof.probes.runtime.cni_api import SERVED_GROUP, served_groups, with_stored_metadata
 from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_CONFIG, OPERATOR_GROUP, RbacRule, RbacScope
 from meshproof.probes.runtime.workloads import has_role
 
@@ -149,15 +151,27 @@ def _request_for(key: ObjectKey) -> ObjectKey | None:
     return key if kind.selection is Selection.NAMED else key._replace(name="")
 
 
-def _fetch(cluster: Cluster, request: ObjectKey, served: set[str], scope: _Scope) -> Iterator[StoredObject]:
+def _fetch(cluster: Cluster, request: ObjectKey, served: set[str], scope: _Scope) -> list[StoredObject]:
     kind = kinds.KINDS[request.group, request.kind]
     version, items = _read_any_version(cluster, kind, request, served)
+    found = list(_in_scope(cluster.region, kind, version, items, scope))
+    twins = {}
+    if found and version == CALICO_API:
+        with suppress(ApiError):  # only names and times depend on it
+            answer = _read_any_version(cluster, kind, request, served - {SERVED_GROUP})
+            twins = {twin.key: twin for twin in _in_scope(cluster.region, kind, *answer, scope)}
+    return [with_direct_writers(stored, twins[stored.key]) if stored.key in twins else stored for stored in found]
+
+
+def _in_scope(
+    region: str, kind: Kind, version: str, items: Iterable[KubeObject], scope: _Scope
+) -> Iterator[StoredObject]:
     for item in items:
         metadata = item["metadata"]
-        key = key_of(cluster.region, kind, metadata.get("namespace", ""), metadata["name"])
+        key = key_of(region, kind, metadata.get("namespace", ""), metadata["name"])
         is_transient = not {OWNED, _CREATED_BY_CALICO}.isdisjoint(metadata.get("labels") or ())
         if (key in scope or kind.selection is Selection.ALL or kind is kinds.NODE) and not is_transient:
-            yield store(with_stored_metadata(item), cluster.region, kind, version, scope.get(key, Purpose.CNI))
+            yield store(with_stored_metadata(item), region, kind, version, scope.get(key, Purpose.CNI))
 
 
 def _read_any_version(

@@ -24,6 +24,9 @@ from tests.cases.manifests.fake_cluster import merged
 from tests.paths import ROOT
 
 INSTALLED = datetime(2020, 1, 1, tzinfo=UTC)
+CALICOCTL = "calicoctl"
+"""A manager that writes Calico's custom resources. All others go through its API server, if that runs."""
+
 CRDS, SERVED = "crd.projectcalico.org/v1", "projectcalico.org/v3"
 DNS, COREDNS, COREFILE = (
     "Service kube-system/kube-dns",
@@ -167,9 +170,16 @@ class Api:
         self.groups.add(SERVED.partition("/")[0])
 
     def _served(self, item, version):
+        entries = item["metadata"].get("managedFields", [])
+        if version == item["apiVersion"] == CRDS and SERVED.partition("/")[0] in self.groups:
+            relayed = [
+                entry if entry["manager"] == CALICOCTL else entry | {"manager": "Go-http-client"} for entry in entries
+            ]
+            return merged(item, {"metadata": {"managedFields": relayed}})
         if (version, item["apiVersion"]) != (SERVED, CRDS):
             return item if version == item["apiVersion"] else None
-        patch = {"apiVersion": None, "metadata": {"uid": "another"}}
+        own = [entry for entry in entries if entry["manager"] != CALICOCTL]
+        patch = {"apiVersion": None, "metadata": {"uid": "another", "managedFields": own}}
         if item["kind"].endswith("Policy"):
             metadata = {"name": f"default.{item['metadata']['name']}", "labels": {"projectcalico.org/tier": "default"}}
             patch = merged(patch, {"metadata": metadata, "spec": {"tier": "default"}})

@@ -12,7 +12,7 @@ from meshproof.model.cni import Cni
 from meshproof.model.fleet import Capability
 from meshproof.model.tier import Tier
 from meshproof.storage.serialization import to_json
-from tests.cases.changes.mesh_api import COREDNS, COREFILE, DNS, POLICY, SERVER_BLOCK, Mesh, fleet_of
+from tests.cases.changes.mesh_api import CALICOCTL, COREDNS, COREFILE, DNS, POLICY, SERVER_BLOCK, Mesh, fleet_of
 
 pytestmark = pytest.mark.slow
 
@@ -119,6 +119,13 @@ def test_both_of_calico_s_api_groups_serve_the_same_objects(mesh):
     assert (mesh.texts(), mesh.notes()) == ([], [])
     mesh.passes().failures["/apis/projectcalico.org/"] = 503
     assert (mesh.texts(), mesh.notes()) == ([], [])
+
+
+@pytest.mark.parametrize("manager", ["kubectl-edit", CALICOCTL])
+def test_the_manager_is_known_in_either_api_group(mesh, manager):
+    mesh.api.serve_calico_api()
+    mesh.passes().patch("IPPool local", {"spec": {"nodeSelector": "has(rack)"}}, manager)
+    assert [(change.edit.manager, change.is_manager_certain) for change in mesh.changes()] == [(manager, True)]
 
 
 def test_another_cluster_is_not_compared(mesh):
