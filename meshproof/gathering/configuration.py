@@ -38,7 +38,7 @@ def read_configuration(
     own = _own_objects(environment)
     objects = replace(found, objects=(*found.objects, *own), kinds=(*found.kinds, *(item.key.kind for item in own)))
     changes = compare_objects(baseline, objects) if baseline else []
-    changes.sort(key=lambda change: bool(change.stored.controller))
+    changes.sort(key=lambda change: change.is_derived)
     for change in changes[:ANNOUNCED]:
         say(f"changed since the last pass: {change.edit}")
     if changes[ANNOUNCED:]:

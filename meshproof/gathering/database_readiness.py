@@ -65,18 +65,17 @@ def wait_for_replication(
         read_status: returns what is missing now, or "".
         should_abort: returns True if waiting is futile. Not called before ABORT_DELAY.
         is_established: the database was not started for this run. Its first status then counts as unchanged while it
-            is being read, and no reading begins that would outlast `STALL_TIMEOUT`, as when members do not answer.
+            is being read, which takes all of `STALL_TIMEOUT` if the members do not answer.
     """
     start = time.monotonic()
-    missing, since, last = "", start, start
+    missing, since = "", start
 
     def finished(status: str) -> bool:
-        nonlocal missing, since, last
+        nonlocal missing, since
         now = time.monotonic()
-        next_reading, last = now - last if is_established else 0, now
         if status != missing:
             missing, since = status, start if is_established and not missing else now
-        if not status or now + next_reading - since >= STALL_TIMEOUT.total_seconds():
+        if not status or now - since >= STALL_TIMEOUT.total_seconds():
             return True
         return now - start >= ABORT_DELAY.total_seconds() and should_abort()
 

@@ -141,12 +141,13 @@ class LiveSource:
         return provider_for(self._config)
 
     def connect(self, run: Run, progress: Progress) -> None:
-        """Begin the setup before the checks are selected, as far as it only reads. `open` raises its errors."""
+        """Begin the part of the setup that does not depend on the selected checks. `open` raises its errors."""
         if self._config.provider.kind == "attach":
             try:
                 self._connection = self._connect(run, progress, frozenset())
             except (ProvisionError, OSError) as error:
                 self._connection = error
+            progress.stage("collecting the checks")
 
     def _connect(self, run: Run, progress: Progress, needs: frozenset[Capability]) -> _Connection:
         config, folder, executor = self._config, run.folder / ENVIRONMENT, self._setup
@@ -174,7 +175,8 @@ class LiveSource:
         try:
             if isinstance(self._connection, Exception):
                 raise self._connection
-            fleet, ready, policies, objects = self._connection or self._connect(run, progress, _needs_of(run))
+            self._connection = self._connection or self._connect(run, progress, _needs_of(run))
+            fleet, ready, policies, objects = self._connection
             self._monitor = monitor = ChangeMonitor(self.clusters(run, fleet), ChangeLog(run))
             ready.add_done_callback(lambda _: monitor.start())  # the start of an environment is no change
             ready.add_done_callback(lambda _: self._watch_clusters(run, fleet))
@@ -237,6 +239,9 @@ class LiveSource:
     def close(self, run: Run) -> None:
         """Undo the setup in reverse order. Every step is attempted, then the first error is raised."""
         self._closed = True
+        if isinstance(self._connection, _Connection) and not self._connection.objects.done():
+            self.cancel()  # otherwise the process outlives its report, for as long as an API server stalls
+        self._setup.shutdown(wait=False, cancel_futures=True)
         if self.failure():
             self._forget_changes()
         if self._monitor is not None:

@@ -65,7 +65,7 @@ def rank(changes: Iterable[ObjectChange], failures: Sequence[Failure]) -> list[O
     def likelihood(change: ObjectChange) -> float:
         matches = (_match(change, failure) - position for position, failure in enumerate(failures))
         # An operator's object only repeats the edit of its source.
-        return max(matches, default=0) - 6 * _is_tuning(change) - 6 * bool(change.stored.controller)
+        return max(matches, default=0) - 6 * _is_tuning(change) - 6 * change.is_derived
 
     return sorted(changes, key=likelihood, reverse=True)
 

@@ -80,8 +80,10 @@ def with_drift(
     if objects and not (baseline and baseline.objects):
         update["recent_edits"] = edits_of(recent_changes(objects), objects, run, has_undo=False)[:MAX_RECENT]
     if history:
-        start = compliance.run.start
-        first = None if compliance.passed else history.failing_since(start, filters=compliance.gate.filters)
+        start, gate = compliance.run.start, compliance.gate
+        first = (
+            None if compliance.passed else history.failing_since(start, filters=gate.filters, blocking=gate.blocking)
+        )
         update["failing_since"] = first and first.start
         update["last_game_day"] = None if compliance.outages else _last_game_day(history, start, objects)
     compliance = compliance.model_copy(update=update)

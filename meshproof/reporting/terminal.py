@@ -288,7 +288,7 @@ def _closing_fields(compliance: Compliance) -> Iterator[_Field]:
 def _edits(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
     """Yield the fields for the changes of configuration: the likeliest in full, and the next two in a row each.
 
-    These are left out for lack of room only if they cannot account for a failure.
+    The second is never left out for lack of room if it can account for a failure, and has an undo of its own.
     """
     if not compliance.edits:
         yield _Field("Changed", [compliance.edits_summary], None, priority)
@@ -308,9 +308,12 @@ def _edits(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
         undo = ("The report has the command." if first.undo else "", first.undo_note)
         yield _Field("  undo", [" ".join(filter(None, undo))], None, priority)
     if others and is_compared:
-        hint = f"(and {pluralize(len(others), 'more change')} in the report)"
-        priority = _Priority.ALWAYS if others[0].is_suspect else _Priority.HIGH
-        yield _Field("Also changed", _first((edit.text for edit in others), SHOWN_ITEMS - 1), 1, priority, hint=hint)
+        pinned = [edit.text for edit in others[:1] if edit.is_suspect and edit.undo]
+        yield from [_Field("Also changed", pinned)] if pinned else ()
+        if rest := [edit.text for edit in others[len(pinned) :]]:
+            hint = f"(and {pluralize(len(rest), 'more change')} in the report)"
+            shown = _first(rest, SHOWN_ITEMS - 1 - len(pinned))
+            yield _Field("" if pinned else "Also changed", shown, 1, _Priority.HIGH, hint=hint)
 
 
 def _errors(compliance: Compliance) -> Iterator[_Field]:

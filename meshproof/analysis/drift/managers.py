@@ -54,6 +54,12 @@ def _is_entry(entry: Any, wanted: Any) -> bool:
     return bool(entry == wanted)
 
 
+def marks_as_controlled(manager: Manager) -> bool:
+    """Return whether a manager has set the object's owner, or the label that names the tool that manages it."""
+    metadata = manager.fields.get("f:metadata", {})
+    return "f:ownerReferences" in metadata or "f:app.kubernetes.io/managed-by" in metadata.get("f:labels", {})
+
+
 def latest(managers: Iterable[Manager]) -> Manager | None:
     """Return the manager that has changed the object last; None if there is none."""
     return max(managers, key=lambda manager: manager.time or _NEVER, default=None)

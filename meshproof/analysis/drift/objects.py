@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 
 from meshproof.analysis.drift.differences import Difference, describe, find_differences
 from meshproof.analysis.drift.kinds import DEPLOYMENT, NODE_ANNOTATIONS, TUNING, Selection, kind_of
-from meshproof.analysis.drift.managers import latest, owned_fields, owners_of
+from meshproof.analysis.drift.managers import latest, marks_as_controlled, owned_fields, owners_of
 from meshproof.analysis.drift.model import UNKNOWN, Action, Edit
 from meshproof.model.facts.objects import Manager, ObjectKey, Objects, Purpose, StoredObject
 from meshproof.model.formatting import format_list, grouped
@@ -39,6 +39,13 @@ class ObjectChange:
     manager: Manager | None = None
     is_manager_certain: bool = True
     is_recreated: bool = False
+
+    @property
+    def is_derived(self) -> bool:
+        """Whether it may only repeat an edit of the object from which an operator writes this one."""
+        operators = {manager.name for manager in self.stored.managers if marks_as_controlled(manager)}
+        is_direct = self.manager and self.is_manager_certain and operators and self.manager.name not in operators
+        return bool(self.stored.controller) and not is_direct
 
     @property
     def edit(self) -> Edit:

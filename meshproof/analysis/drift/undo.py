@@ -43,7 +43,7 @@ def undo_of(change: ObjectChange, objects: Iterable[StoredObject]) -> Undo:
         return Undo(note=_ELSEWHERE[stored.purpose])
     if change.action in (Action.EDITED, Action.UNSEEN):
         return Undo(note="There is no command, since only one of the two runs has stored this object.")
-    if stored.controller:
+    if change.is_derived:
         return Undo(note=f"An operator writes it from {stored.controller}: undo the change there.")
     readers = _readers(stored, objects) if kind is CONFIG_MAP and change.action is Action.CHANGED else []
     commands = [*_restore(change, kind), *(_rollout(reader, "restart") for reader in readers)]

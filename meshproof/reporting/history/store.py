@@ -5,7 +5,7 @@ directories of two runners merge by copying.
 """
 
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from itertools import groupby, takewhile
@@ -13,6 +13,7 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
+from meshproof.model.verdict import Outcome
 from meshproof.private_files import hand_back, ignore_in_git
 from meshproof.reporting.errors import ReportError
 from meshproof.reporting.history.night import Night, digest_of, objects_file
@@ -25,6 +26,9 @@ HISTORY = "history"
 RECORD = ".json"
 COPY = ".objects.json.gz"
 """What follows the run's id in the name of the copy of its configuration."""
+
+MAX_LIMITED_JOBS = 5
+"""The sets of filters whose baselines keep their configuration."""
 
 _MAX_RUN_S = 24 * 3600
 
@@ -69,19 +73,24 @@ class History:
     def baseline(
         self, before: datetime | None = None, *, filters: Sequence[str] = (), other_than: str = ""
     ) -> Night | None:
-        """Return the last whole run that passed or, for a job that is never whole, the last pass with its filters."""
-        limited = None
-        for night in self.nights(before):
-            if night.passed and night.covers(filters) and night.id != other_than:
-                if night.is_whole:
-                    return night
-                limited = limited or night
-        return limited
+        """Return the last run that passed, among those that cover `filters`. Without any, that is a whole one."""
+        passes = (night for night in self.nights(before) if night.passed and night.covers(filters))
+        return next((night for night in passes if night.id != other_than), None)
 
-    def failing_since(self, before: datetime | None = None, *, filters: Sequence[str] = ()) -> Night | None:
-        """Return the first failure since the last pass, among the runs that cover `filters`; None if there is none."""
-        covering = (night for night in self.nights(before) if night.covers(filters))
-        failed = list(takewhile(lambda night: not night.passed, covering))
+    def failing_since(
+        self, before: datetime | None = None, *, filters: Sequence[str] = (), blocking: Collection[str] = ()
+    ) -> Night | None:
+        """Return the first of the runs that cover `filters` and have failed since the last pass; None if there is none.
+
+        With filters, a whole run has failed only if it has not met all the requirements in `blocking`.
+        """
+
+        def has_failed(night: Night) -> bool:
+            if filters and night.is_whole and not night.passed:
+                return any(night.verdicts.get(identifier) is not Outcome.MET for identifier in blocking)
+            return not night.passed
+
+        failed = list(takewhile(has_failed, (night for night in self.nights(before) if night.covers(filters))))
         return failed[-1] if failed else None
 
     def last_game_day(self, before: datetime | None = None, *, proven: bool = True) -> Night | None:
@@ -186,13 +195,14 @@ class History:
 
 
 def still_needed(newest_first: Iterable[Night]) -> list[Night]:
-    """Return the runs that a later one can be compared with: the last proof of survival, and the last pass.
-
-    That is a whole one, if there is any.
-    """
+    """Return the runs that a later one can be compared with: the baselines, and the last proof of survival."""
     nights = list(newest_first)
-    passes = sorted((night for night in nights if night.passed), key=lambda night: not night.is_whole)
-    return passes[:1] + [night for night in nights if night.proved_survival][:1]
+    passes = [night for night in nights if night.passed]
+    limited: dict[str | None, Night] = {}
+    for night in takewhile(lambda night: not night.is_whole, passes):
+        limited.setdefault(night.filters_sha256, night)
+    whole, proofs = [night for night in passes if night.is_whole], [night for night in nights if night.proved_survival]
+    return [*whole[:1], *list(limited.values())[:MAX_LIMITED_JOBS], *proofs[:1]]
 
 
 def list_environments(reports: Path) -> list[str]:

@@ -185,16 +185,17 @@ def test_the_owner_is_named(mesh, metadata, manager, owner):
 
 def test_an_operator_s_object_is_undone_at_its_source(mesh):
     owner = {"kind": "Installation", "name": "default", "controller": True}
-    mesh.api.patch("DaemonSet calico-system/calico-node", {"metadata": {"ownerReferences": [owner]}})
+    mesh.api.patch("DaemonSet calico-system/calico-node", {"metadata": {"ownerReferences": [owner]}}, "operator")
     mesh.passes().patch("DaemonSet calico-system/calico-node", {"spec": {"minReadySeconds": 1}}, "operator")
     assert (words(undo(mesh)), "Installation default" in undo(mesh).note) == ([], True)
 
 
-def test_a_pool_of_calico_s_operator_is_undone_in_the_installation(mesh):
+@pytest.mark.parametrize(("manager", "is_derived"), [("operator", True), ("kubectl-edit", False)])
+def test_a_pool_of_calico_s_operator_is_undone_where_it_was_edited(mesh, manager, is_derived):
     pool = next(name for name in mesh.api.objects if name.startswith("IPPool"))
-    mesh.api.patch(pool, {"metadata": {"labels": {"app.kubernetes.io/managed-by": "tigera-operator"}}})
-    mesh.passes().patch(pool, {"spec": {"nodeSelector": "has(rack)"}}, "operator")
-    assert (words(undo(mesh)), "Installation default" in undo(mesh).note) == ([], True)
+    mesh.api.patch(pool, {"metadata": {"labels": {"app.kubernetes.io/managed-by": "tigera-operator"}}}, "operator")
+    mesh.passes().patch(pool, {"spec": {"nodeSelector": "has(rack)"}}, manager)
+    assert (not undo(mesh).commands, "Installation default" in undo(mesh).note) == (is_derived, is_derived)
 
 
 @pytest.mark.parametrize("policy", ["OrderedReady", "Parallel"])

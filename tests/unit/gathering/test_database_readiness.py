@@ -65,16 +65,13 @@ def test_stops_on_stall():
     assert wait_for_replication(FakeDatabase("no primary", "no standby")) == "no standby"
 
 
-@pytest.mark.parametrize(
-    ("is_established", "share", "readings"),
-    [(True, 1, 1), (True, 0.6, 1), (True, 0.3, 3), (False, 1, 2), (False, 0.6, 3)],
-)
-def test_a_reading_that_times_out_counts_towards_the_stall(monkeypatch, is_established, share, readings):
+@pytest.mark.parametrize(("is_established", "readings"), [(True, 1), (False, 2)])
+def test_a_reading_that_times_out_counts_towards_the_stall(monkeypatch, is_established, readings):
     clock = []
     monkeypatch.setattr(database_readiness, "time", SimpleNamespace(monotonic=lambda: sum(clock)))
 
     def read_status():
-        clock.append(share * database_readiness.STALL_TIMEOUT.total_seconds())
+        clock.append(database_readiness.STALL_TIMEOUT.total_seconds())
         return "no response"
 
     assert wait_for_replication(read_status, is_established=is_established) == "no response"

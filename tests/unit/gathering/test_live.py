@@ -6,6 +6,7 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from fnmatch import fnmatch
+from threading import Event
 from unittest.mock import Mock
 
 import pytest
@@ -133,6 +134,15 @@ def test_only_attached_clusters_are_read_before_the_selection(run, calls, monkey
     live.open(run, NoProgress())
     live.close(run)
     assert calls == ["up", "preflight", "sweep", "place", "listening", "remove", "down"]
+
+
+def test_closing_ends_a_reading_of_the_configuration(run, calls, monkeypatch):
+    live, cancelled = attached(calls, monkeypatch), Event()
+    monkeypatch.setattr(live, "_read_configuration", lambda *_: cancelled.wait(30))
+    monkeypatch.setattr(Clusters, "cancel", lambda _: cancelled.set())
+    live.connect(run, NoProgress())
+    live.close(run)
+    assert cancelled.is_set()
 
 
 def test_an_early_error_is_that_of_the_setup(run, calls, monkeypatch):

@@ -144,22 +144,29 @@ def test_a_limited_job_counts_whole_runs_and_its_own(run, history):
     run(1, filters=other)
     assert (history.baseline(), history.baseline(filters=dns).id) == (None, own_pass)
     whole_pass = run(2)
-    run(3, filters=dns)
+    assert history.baseline(filters=dns).id == whole_pass
+    own_pass = run(3, filters=dns)
     run(4, 1, filters=other)
     first = run(5, 1, filters=dns)
-    whole_failure = run(6, 1)
-    run(7, 1, filters=dns)
-    assert (history.baseline(filters=dns).id, history.failing_since(filters=dns).id) == (whole_pass, first)
-    assert history.failing_since().id == whole_failure
+    assert (history.baseline().id, history.baseline(filters=dns).id) == (whole_pass, own_pass)
+    assert (history.failing_since(), history.failing_since(filters=dns).id) == (None, first)
 
 
-def test_configuration_of_a_limited_pass_is_kept_until_a_whole_one(run, history):
+def test_a_whole_failure_counts_for_a_limited_run_that_fails_alike(run, history):
+    run(0)
+    failed = run(1, 1)
+    met = next(name for name, verdict in history.failing_since().verdicts.items() if verdict is Outcome.MET)
+    assert history.failing_since(filters=("-k a",), blocking=[met]) is None
+    assert history.failing_since(filters=("-k a",), blocking=[met, "NET-NEW-001"]).id == failed
+
+
+def test_each_limited_job_keeps_its_configuration_until_a_whole_pass(run, history):
     run(0, filters=("-k dns",))
-    limited = run(1, filters=("-k dns",))
-    assert history.ids(store.COPY) == {limited}
-    whole = run(2)
-    run(3, filters=("-k dns",))
-    assert history.ids(store.COPY) == {whole}
+    limited = {run(1, filters=("-k dns",)), run(2, filters=("-k mtu",))}
+    assert history.ids(store.COPY) == limited
+    whole = run(3)
+    later = [run(4 + day, filters=(f"-k {day}",)) for day in range(store.MAX_LIMITED_JOBS + 1)]
+    assert history.ids(store.COPY) == {whole, *later[1:]}
 
 
 def test_runs_of_one_second_keep_their_order(run, history):
