@@ -240,7 +240,7 @@ class LiveSource:
         """Undo the setup in reverse order. Every step is attempted, then the first error is raised."""
         self._closed = True
         if isinstance(self._connection, _Connection) and not self._connection.objects.done():
-            self.cancel()  # otherwise the process outlives its report, for as long as an API server stalls
+            self.cancel()  # otherwise its retries delay the exit
         self._setup.shutdown(wait=False, cancel_futures=True)
         if self.failure():
             self._forget_changes()

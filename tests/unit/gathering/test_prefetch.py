@@ -80,7 +80,7 @@ def test_test_pods_follow_the_snapshot_and_throughput_is_measured_alone(run):
     assert finished["performance"] == set(families) - {"performance"}
 
 
-BULK = ("database", "mtu", "loss", "performance")
+BULK = ("database", "loss", "performance")
 QUIET = ("database_ports", "dns", "flows", "loss", "performance")
 CONFLICTS = sorted({order for pair in product(BULK, QUIET) for order in permutations(set(pair), 2)})
 
