@@ -207,10 +207,11 @@ class LiveSource:
     ) -> Objects | None:
         if fleet.provider != "attach" and ready.exception():  # any other provider may still be creating the objects
             return None
+        objects = None
         with contain_errors("reading the configuration"):
             clusters = self.clusters(run, fleet)
-            return read_configuration(clusters, self._config, policies.result, self.baseline, self.announce)
-        return None
+            objects = read_configuration(clusters, self._config, policies.result, self.baseline, self.announce)
+        return objects
 
     def _provider_of_reachable(self, run: Run) -> Provider | AttachProvider:
         """Return the environment's provider. For attached clusters, give up on the unreachable ones and exclude them.

@@ -28,7 +28,7 @@ def observe_down(clusters: Clusters, part: Part) -> tuple[Down, ...]:
 def nodes_without_agent(clusters: Clusters, budget: timedelta) -> set[NodeKey]:
     """Return the nodes whose CNI agent has been stuck for all of `budget`. Nothing converges there by waiting."""
     cni, earliest = clusters.fleet.plan.cni, datetime.now(UTC) - budget
-    agents = (down for down in observe_down(clusters, Part.CNI) if cni.has_mesh and down.workload == cni.traits.agent)
+    agents = (down for down in observe_down(clusters, Part.CNI) if cni.has_mesh and down.workload == cni.mesh.agent)
     stuck = (down for down in agents if down.problem.state.is_stuck and down.problem.since)
     return {(down.region, down.node) for down in stuck if not _began_after(down, earliest)}
 

@@ -111,13 +111,13 @@ def test_bulk_traffic_and_a_measurement_never_overlap(run, monkeypatch, first, s
     assert events == [first, second]
 
 
-@pytest.mark.parametrize("family", sorted({*BULK, *QUIET} - {"loss"}))
+@pytest.mark.parametrize("family", sorted({*BULK, *QUIET, "mtu"} - {"loss"}))
 def test_loss_is_measured_first(family):
     """It excludes all of these. If one started earlier, those that wait for `loss` would wait for that one too."""
     assert "loss" in predecessors(family)
 
 
-@pytest.mark.parametrize("families", [BULK[:2], QUIET[:3], ("loss", "tls"), ("enforcement", "dns")])
+@pytest.mark.parametrize("families", [("database", "mtu"), QUIET[:3], ("loss", "tls"), ("enforcement", "dns")])
 def test_families_that_do_not_disturb_each_other_run_together(run, monkeypatch, families):
     monkeypatch.setattr(FactCache, "_await_dead_paths", Mock())
     together = Barrier(len(families), timeout=TIMEOUT_S)
