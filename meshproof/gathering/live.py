@@ -205,12 +205,11 @@ class LiveSource:
     def _read_configuration(
         self, run: Run, fleet: Fleet, policies: Future[Policies], ready: Future[None]
     ) -> Objects | None:
-        if fleet.provider != "attach" and ready.exception():  # any other provider may still be creating the objects
-            return None
         objects = None
-        with contain_errors("reading the configuration"):
-            clusters = self.clusters(run, fleet)
-            objects = read_configuration(clusters, self._config, policies.result, self.baseline, self.announce)
+        if fleet.provider == "attach" or not ready.exception():  # any other provider may still be creating them
+            with contain_errors("reading the configuration"):
+                clusters = self.clusters(run, fleet)
+                objects = read_configuration(clusters, self._config, policies.result, self.baseline, self.announce)
         return objects
 
     def _provider_of_reachable(self, run: Run) -> Provider | AttachProvider:
