@@ -3,7 +3,8 @@
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
+from itertools import chain
 
 from meshproof.analysis.drift.derived import PROGRAM
 from meshproof.analysis.drift.differences import Difference, describe
@@ -13,6 +14,7 @@ from meshproof.model.facts.objects import Purpose
 from meshproof.model.layer import Layer
 
 _WORD = re.compile(r"\w[\w.-]*\w")
+_CAMEL_CASE_WORD = re.compile(r"[A-Za-z][a-z]*")
 _ORDER = list(Layer)
 
 
@@ -60,14 +62,26 @@ def can_account(change: ObjectChange, failure: Failure) -> bool:
 
 
 def rank(changes: Iterable[ObjectChange], failures: Sequence[Failure]) -> list[ObjectChange]:
-    """Return the changes, the likeliest cause of the failures first. Those that are equally likely keep their order."""
+    """Return the likeliest change for each failure in turn, and then the others. Equally likely ones keep their order.
 
-    def likelihood(change: ObjectChange) -> float:
-        matches = (_match(change, failure) - position for position, failure in enumerate(failures))
-        # An operator's object only repeats the edit of its source.
-        return max(matches, default=0) - 6 * _is_tuning(change) - 6 * change.is_derived
+    The weights of different failures are not compared: a minor cause that names its object would outweigh the main one.
+    """
+    changes = sorted(changes, key=_discount)
+    lists = [
+        sorted((change for change in changes if can_account(change, failure)), key=partial(_unlikeliness, failure))
+        for failure in failures
+    ]
+    ordered = chain(*(suspects[:1] for suspects in lists), *lists, changes)
+    return list({change.stored.key: change for change in ordered}.values())
 
-    return sorted(changes, key=likelihood, reverse=True)
+
+def _unlikeliness(failure: Failure, change: ObjectChange) -> float:
+    return _discount(change) - _match(change, failure)
+
+
+def _discount(change: ObjectChange) -> int:
+    # An operator's object only repeats the edit of its source.
+    return 6 * _is_tuning(change) + 6 * change.is_derived
 
 
 def _match(change: ObjectChange, failure: Failure) -> float:
@@ -76,16 +90,25 @@ def _match(change: ObjectChange, failure: Failure) -> float:
     in_region = sum(key.region in regions for regions in failure.places) / max(len(failure.places), 1)
     values = set().union(*map(_changed_words, change.differences))
     fields = {str(entry.path[-1]).lower() for entry in change.differences}
+    nouns = {_CAMEL_CASE_WORD.findall(key.kind)[-1].lower(), change.stored.purpose.value}  # "pool", "database"
     return (
-        10 * can_account(change, failure)
-        + 4 * (failure.layer in layers_of(change.stored))
+        _layer_weight(change, failure)
         + 3 * (key.region in failure.words)
         + 3 * in_region
         + 4 * _is_named(change, failure)
-        + 2 * (key.name.lower() in failure.all_words)
+        + 3 * bool(nouns & failure.words)
+        + 2 * any(f"{word}-".startswith(f"{key.name.lower()}-") for word in failure.all_words)  # also by its pods
         + 5 * bool(values & failure.all_words)
         + 2 * bool(fields & failure.words)
     )
+
+
+def _layer_weight(change: ObjectChange, failure: Failure) -> float:
+    """Return more for an object that configures only the failure's layer than for one that configures many."""
+    layers = set(layers_of(change.stored))
+    if failure.layer not in layers:
+        return 0
+    return 2 if failure.layer is Layer.AVAILABILITY else 3 + 3 / len(layers - {Layer.AVAILABILITY})
 
 
 def _is_tuning(change: ObjectChange) -> bool:

@@ -233,9 +233,7 @@ def _run_trial(lab: TrialLab, name: str, healthy: Healthy, noise: Sequence[Failu
         result.positions = [position_of(failure, report) for failure in failures]
         store_trial(trial, lab.save_evidence(run, name + "+noise" * bool(noise), run.blocking) / RECORDING)
         if result.exit and not noise and all(result.positions):
-            _try_undo(
-                lab, result, [report.edits[position - 1].undo for position in filter(None, result.positions)], options
-            )
+            _try_undo(lab, result, trial, options)
     except FaultError as error:
         result.broken = [f"error: {' '.join(str(error).split())}"]
     finally:
@@ -252,8 +250,14 @@ def _run_trial(lab: TrialLab, name: str, healthy: Healthy, noise: Sequence[Failu
     yield result
 
 
-def _try_undo(lab: TrialLab, result: Result, scripts: Sequence[str], options: Sequence[str]) -> None:
+def _try_undo(lab: TrialLab, result: Result, trial: Trial, options: Sequence[str]) -> None:
     """Apply the undo of each planted change as it is printed, and run the suites again. Raises FaultError."""
+    report, touched = trial.report, {place for script in trial.scripts for place in script.changed}
+    # An undo refuses an object that was written after its run, as by the trial of a fix.
+    if any((failure.region, failure.path) in touched for failure in trial.failures):
+        report = Compliance.model_validate(lab.run_suites(*options).report)
+    positions = [position_of(failure, report) for failure in trial.failures]
+    scripts = [report.edits[position - 1].undo if position else "" for position in positions]
     if not all(scripts):
         result.broken.append("undo: the report has none")
         return
