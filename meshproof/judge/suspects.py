@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
-from itertools import chain
+from itertools import accumulate, chain
 
 from meshproof.analysis.drift.derived import PROGRAM
 from meshproof.analysis.drift.differences import Difference, describe
@@ -42,6 +42,11 @@ class Failure:
     def all_words(self) -> set[str]:
         """The words of `text` and `symptoms`."""
         return self.words | _words(self.symptoms)
+
+    @cached_property
+    def names(self) -> set[str]:
+        """`all_words`, each also up to any of its hyphens, since a pod's name begins with its workload's."""
+        return {name for word in self.all_words for name in accumulate(word.split("-"), "{}-{}".format)}
 
 
 def can_account(change: ObjectChange, failure: Failure) -> bool:
@@ -97,7 +102,7 @@ def _match(change: ObjectChange, failure: Failure) -> float:
         + 3 * in_region
         + 4 * _is_named(change, failure)
         + 3 * bool(nouns & failure.words)
-        + 2 * any(f"{word}-".startswith(f"{key.name.lower()}-") for word in failure.all_words)  # also by its pods
+        + 2 * (key.name.lower() in failure.names)
         + 5 * bool(values & failure.all_words)
         + 2 * bool(fields & failure.words)
     )

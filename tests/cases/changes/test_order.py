@@ -1,4 +1,4 @@
-"""Which of several changes comes first. The failures have the words of runs on a lab."""
+"""Which of several changes comes first."""
 
 import pytest
 
@@ -39,6 +39,8 @@ def test_a_minor_cause_that_names_its_object_comes_after_the_main_one():
 def test_two_causes_of_one_edit_do_not_advance_another():
     edits = (HERE, "IPPool local", VXLAN), (THERE, "IPPool local", NO_NODE), (THERE, COREDNS, DNS_POLICY)
     assert order([NO_ADDRESS, NO_ADDRESS], *edits) == order([NO_ADDRESS], *edits)
+    no_route = Failure(Layer.FIB, f"{THERE}: IPPool local: no route", "", ((THERE,),))  # its next suspect is a pool
+    assert order([NO_ADDRESS, no_route], *edits)[:2] == [f"{THERE}: IPPool local", f"{THERE}: {COREDNS}"]
 
 
 def test_an_object_of_one_layer_comes_before_one_of_many():
